@@ -18,7 +18,6 @@ mod upgrade_devices;
 mod upgrade_from_release;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 
@@ -64,9 +63,7 @@ impl Sample {
         let level = cell();
         let what = cell();
         let fields = cell();
-        let hex = cell();
-        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        let bytes = (0..hex.len()).step_by(2).map(byte).collect();
+        let bytes = hex::decode(cell()).unwrap();
         Self { level: level.parse().unwrap(), what, fields, bytes }
     }
 
@@ -75,7 +72,7 @@ impl Sample {
         let mut line = format!("{level}\t{what}\t{fields}");
         if !bytes.is_empty() {
             line.push('\t');
-            bytes.iter().for_each(|byte| write!(line, "{byte:02x}").unwrap());
+            line.push_str(&hex::encode(bytes));
         }
         line
     }

@@ -100,7 +100,7 @@ impl Credentials {
 pub(crate) fn generated_client_id(context: &Context, purpose: &str) -> String {
     let identity = format!("{}/{}/{purpose}", context.cluster_id, context.name);
     let hash = digest::digest(&digest::SHA256, identity.as_bytes());
-    let hash: String = hash.as_ref().iter().take(5).map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(&hash.as_ref()[..5]);
     let name: String = context.name.chars().filter(char::is_ascii_alphanumeric).take(8).collect();
     format!("zwerm{name}{hash}")
 }

@@ -195,10 +195,6 @@ mod tests {
 
     use super::*;
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     async fn saved(formation: &BootstrapInfo) -> (Arc<MemoryEngine>, String) {
         let engine = Arc::new(MemoryEngine::new());
         let disk_work = DiskWork::Inline(Arc::new(|| Duration::ZERO));
@@ -209,7 +205,7 @@ mod tests {
         .await
         .unwrap();
         let bytes = engine.get(&BootstrapSpace::key(())).unwrap().unwrap();
-        (engine, hex(&bytes))
+        (engine, hex::encode(bytes))
     }
 
     #[tokio::test]

@@ -128,9 +128,7 @@ mod tests {
             ..NodeInfo::default()
         };
         let before = "08ac0212016e18022203633a312a036d3a323203683a333a0178";
-        let hex = |info: &NodeInfo| -> String {
-            prost::Message::encode_to_vec(info).iter().map(|byte| format!("{byte:02x}")).collect()
-        };
+        let hex = |info: &NodeInfo| hex::encode(prost::Message::encode_to_vec(info));
         assert_eq!(hex(&node_info), before);
         assert_eq!(hex(&NodeInfo { draining: true, ..node_info.clone() }), format!("{before}800101"));
         let levels = NodeInfo { oldest_level: 1, newest_level: 300, level: 2, ..node_info };

@@ -218,8 +218,5 @@ fn pbkdf2(kind: &str, text: &str, is_salt_literal: bool) -> Result<ImportedHash,
 /// # Errors
 /// Fails on any other character, and on an odd number of digits.
 pub fn hexadecimal(text: &str) -> Result<Vec<u8>, CredentialError> {
-    let digit = |digit: u8| char::from(digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let bytes = pairs.iter().map(|&[high, low]| Some(digit(high)? << 4 | digit(low)?)).collect::<Option<_>>();
-    bytes.filter(|_| rest.is_empty()).ok_or(CredentialError::Bytes)
+    hex::decode(text).map_err(|_| CredentialError::Bytes)
 }

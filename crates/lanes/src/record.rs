@@ -436,9 +436,8 @@ mod tests {
 
     #[test]
     fn the_layout_is_frozen() {
-        let hex: String = encoded(&record()).iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
-            hex,
+            hex::encode(encoded(&record())),
             "0303010c2473686172652f672f612f2b1e1d0370756203612f62dc0b0e\
              120474657874\
              2a060a016b120176\
@@ -453,9 +452,8 @@ mod tests {
         let plain = encoded(&record()).len();
         let bytes = encoded(&from_outbox);
         assert_eq!(bytes.len(), plain + 3);
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
-            hex,
+            hex::encode(&bytes),
             "0303010c2473686172652f672f612f2b213d0370756203612f6203ac02dc0b0e\
              120474657874\
              2a060a016b120176\

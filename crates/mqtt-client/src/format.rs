@@ -228,13 +228,6 @@ fn field(
     let none = MessageProperties::default();
     let properties = publish.properties.as_deref().unwrap_or(&none);
     let or_empty = |value: Option<String>| value.unwrap_or_default().into_bytes();
-    let hexadecimal = |upper| {
-        let digits = publish
-            .payload
-            .iter()
-            .map(|byte| if upper { format!("{byte:02X}") } else { format!("{byte:02x}") });
-        digits.collect::<String>().into_bytes()
-    };
     Ok(match letter {
         '%' => b"%".to_vec(),
         'A' => or_empty(publish.topic_alias.map(|alias| alias.to_string())),
@@ -259,7 +252,7 @@ fn field(
             let since = now.timestamp();
             format!("{}.{:09}", since.as_second(), since.subsec_nanosecond()).into_bytes()
         }
-        'X' => hexadecimal(true),
+        'X' => hex::encode_upper(&publish.payload).into_bytes(),
         'j' if publish.payload.is_empty() => json(topic, publish, now, "null".into()),
         'j' => json(topic, publish, now, quoted(&String::from_utf8_lossy(&publish.payload))),
         'l' => publish.payload.len().to_string().into_bytes(),
@@ -268,7 +261,7 @@ fn field(
         'q' => (publish.qos as u8).to_string().into_bytes(),
         'r' => u8::from(publish.retain).to_string().into_bytes(),
         't' => topic.as_bytes().to_vec(),
-        _ => hexadecimal(false),
+        _ => hex::encode(&publish.payload).into_bytes(),
     })
 }
 

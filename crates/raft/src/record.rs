@@ -161,15 +161,11 @@ mod tests {
         entry(index, EntryPayload::Normal(Command(Bytes::from(vec![0xab; size]))))
     }
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     #[test]
     fn vote_encoding_is_stable() {
         let vote = Vote { leader_id: LeaderId { term: 300, node_id: 2 }, committed: true };
         let bytes = encode(&proto::Vote::from(vote));
-        assert_eq!(hex(&bytes), "0108ac021102000000000000001801");
+        assert_eq!(hex::encode(&bytes), "0108ac021102000000000000001801");
         assert_eq!(Vote::from(decode::<proto::Vote>(bytes).unwrap()), vote);
     }
 
@@ -188,7 +184,7 @@ mod tests {
         let [LogRecord { first_index: 4, chunks }] = records.as_slice() else { panic!("{records:?}") };
         let [record] = chunks.as_slice() else { panic!("{chunks:?}") };
         assert_eq!(
-            hex(record),
+            hex::encode(record),
             "010000005a0a110a0d0803110700000000000000180412000a140a0d080311070000000000000018051a03ababab\
              0a2f0a0d08031107000000000000001806221e0a0a0a08070000000000000012100700000000000000\
              0900000000000000"

@@ -303,9 +303,8 @@ mod tests {
         store.save(&meta(10), &filled(0, 1)).unwrap();
         store.save(&meta(20), &filled(0, 300)).unwrap();
         let record = engine.get(&RaftSnapshot::key(7)).unwrap().unwrap();
-        let hex: String = record.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
-            hex,
+            hex::encode(&record),
             "01080212380a0d080311070000000000000018141227\
              0a0d080311070000000000000018141216\
              0a0a0a080700000000000000120807000000000000001\

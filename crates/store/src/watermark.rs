@@ -195,9 +195,8 @@ mod tests {
     fn watermark_encoding_is_stable_and_detects_any_flipped_bit() {
         let record = Record { owner: Owner { node: 1, start: 2 }, mark: 3, synced: [4, 5, 6, 7] };
         let bytes = record.encode();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
-            hex,
+            hex::encode(bytes),
             "7a777731015e7f5f0100000000000000020000000000000003000000000000000400000000000000\
              050000000000000006000000000000000700000000000000"
         );

@@ -1,21 +1,13 @@
 //! Reads the paginated lists of the HTTP API.
 
-use std::fmt::Write as _;
-
 use anyhow::{Context, Result, ensure};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use zwerm_harness::Node;
 
 /// Percent-encodes a path segment or a query parameter.
 pub(crate) fn encode(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut encoded, byte| {
-        if byte.is_ascii_alphanumeric() {
-            encoded.push(char::from(byte));
-        } else {
-            write!(encoded, "%{byte:02X}").unwrap_or_default();
-        }
-        encoded
-    })
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 /// Sends a request to a path below `/api/v1`, and returns the status and the JSON body.

@@ -71,7 +71,7 @@ impl Prometheus {
 
     /// Returns whether a query has a result that is a number. A quantile of nothing is `NaN`.
     async fn has_data(&self, query: &str) -> Result<bool> {
-        let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let encoded = super::pagination::encode(query);
         let mut command = Command::new("curl");
         command.args([
             "--silent",

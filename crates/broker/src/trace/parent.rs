@@ -19,10 +19,10 @@ pub struct TraceParent {
 impl TraceParent {
     fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('-');
-        let [version] = hex(fields.next()?)?;
-        let trace_id = hex(fields.next()?)?;
-        let parent_id = hex(fields.next()?)?;
-        let [flags] = hex(fields.next()?)?;
+        let [version] = lowercase_hex(fields.next()?)?;
+        let trace_id = lowercase_hex(fields.next()?)?;
+        let parent_id = lowercase_hex(fields.next()?)?;
+        let [flags] = lowercase_hex(fields.next()?)?;
         // Later versions may append fields.
         let is_complete = version != 0xff && (version > 0 || fields.next().is_none());
         let is_valid = is_complete && trace_id != [0; 16] && parent_id != [0; 8];
@@ -31,19 +31,10 @@ impl TraceParent {
 }
 
 /// Decodes exactly `N` bytes of lowercase hexadecimal digits.
-fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let pairs: &[[u8; 2]; N] = pairs.try_into().ok()?;
+fn lowercase_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
-    for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-        *byte = digit(*high)? << 4 | digit(*low)?;
-    }
-    Some(bytes)
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    (!text.bytes().any(|digit| digit.is_ascii_uppercase())).then_some(bytes)
 }
 
 impl Message {

@@ -333,16 +333,12 @@ pub(super) mod tests {
         }
     }
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     #[test]
     fn encoding_is_stable() {
         let (bytes, borders) = written();
         let lines: Vec<String> = std::iter::once(&bytes[..borders[0]])
             .chain(borders.windows(2).map(|border| &bytes[border[0]..border[1]]))
-            .map(hex)
+            .map(hex::encode)
             .collect();
         assert_eq!(lines, GOLDEN);
         let chunks = read(&bytes).unwrap();

@@ -125,7 +125,6 @@ mod tests {
     fn key_derivation_is_stable() {
         // Nodes of all versions must derive the same key.
         let key = derive_ca(GOOD).unwrap().key().public_key_raw().to_vec();
-        let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(key, "095eb149c95714dd0831e55b9907c62edc1f91ee01da877ca4e65ce1076392ea");
+        assert_eq!(hex::encode(key), "095eb149c95714dd0831e55b9907c62edc1f91ee01da877ca4e65ce1076392ea");
     }
 }

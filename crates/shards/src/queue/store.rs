@@ -354,8 +354,7 @@ mod tests {
             user: String::new(),
         };
         let record = message.encode_to_vec();
-        let hex: String = record.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "0a03612f62120432312e35180120012a0312017430ac023a0170");
+        assert_eq!(hex::encode(&record), "0a03612f62120432312e35180120012a0312017430ac023a0170");
         assert_eq!(decode(record.into()).unwrap(), message);
     }
 

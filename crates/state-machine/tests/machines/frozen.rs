@@ -3,8 +3,6 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
 use prost::Message as _;
 use zwerm_state_machine::records::control_command::Command as Controls;
@@ -16,12 +14,7 @@ use crate::commands::*;
 
 /// Formats as hex, 32 bytes per line.
 fn hex(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for line in bytes.chunks(32) {
-        line.iter().for_each(|byte| write!(text, "{byte:02x}").unwrap());
-        text.push('\n');
-    }
-    text
+    bytes.chunks(32).map(|line| hex::encode(line) + "\n").collect()
 }
 
 /// A message with every field set.

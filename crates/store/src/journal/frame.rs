@@ -292,7 +292,7 @@ mod tests {
         let found = decode(&frame).unwrap();
         assert_eq!((found.stamp, found.len), (STAMP, frame.len()));
         assert_eq!(found.writes, writes.iter().map(|write| write.key()).zip(entries).collect::<Vec<_>>());
-        frame.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(frame)
     }
 
     #[test]

@@ -114,9 +114,8 @@ mod tests {
         let writes = writes.map(|(key, entry)| (Key::from(key), entry)).to_vec();
         let content = SegmentSummary { first: 5, next: 7, end: 0x100, writes };
         let bytes = encode(&content);
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
-            hex,
+            hex::encode(&bytes),
             "050000000000000007000000000000000001000000000000\
              0100000002000000cdab0000300000006102000000ffffffff00000000000000006263\
              0100008002000000cdab0000300000006402000000"

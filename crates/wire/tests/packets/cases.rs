@@ -92,7 +92,7 @@ fn assemble(text: &str) -> Vec<u8> {
                     (Vec::new(), rest)
                 }
                 "]" => (with_length(open.pop().unwrap()), rest),
-                hex => (from_hex(hex), rest),
+                digits => (hex::decode(digits).unwrap(), rest),
             }
         };
         open.last_mut().unwrap().extend(bytes);
@@ -112,9 +112,4 @@ fn with_length(content: Vec<u8>) -> Vec<u8> {
     bytes.push(length as u8);
     bytes.extend(content);
     bytes
-}
-
-fn from_hex(word: &str) -> Vec<u8> {
-    assert!(word.len().is_multiple_of(2), "odd number of digits in {word}");
-    (0..word.len()).step_by(2).map(|at| u8::from_str_radix(&word[at..at + 2], 16).unwrap()).collect()
 }

@@ -1,7 +1,6 @@
 //! Formats the values that several `zwerm ctl` commands print, and parses those that several of them accept.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use anyhow::Context as _;
 use base64::Engine as _;
@@ -89,11 +88,7 @@ pub(super) fn payload_bytes(payload: &Payload) -> anyhow::Result<Vec<u8>> {
 pub(super) fn payload_line(payload: &Payload) -> String {
     let mut line = match &payload.text {
         Some(text) => format!("\"{}\"", one_line(text)),
-        None => payload_bytes(payload).unwrap_or_default().iter().fold("0x".to_owned(), |mut hex, byte| {
-            // Writing to a `String` cannot fail.
-            let _ = write!(hex, "{byte:02x}");
-            hex
-        }),
+        None => format!("0x{}", hex::encode(payload_bytes(payload).unwrap_or_default())),
     };
     if payload.truncated {
         line.push('…');

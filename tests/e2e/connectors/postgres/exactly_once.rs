@@ -182,9 +182,10 @@ async fn unusual_messages_are_stored_unchanged(postgres: &Postgres, client: &mut
              FROM mqtt_messages WHERE topic <> '{NUMBERED}' ORDER BY attempt LIMIT 14"
         ))
         .await?;
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let expected =
-        json.map(|json| format!("{json}|")).into_iter().chain(raw.map(|raw| format!("|{}", hex(raw))));
+    let expected = json
+        .map(|json| format!("{json}|"))
+        .into_iter()
+        .chain(raw.map(|raw| format!("|{}", hex::encode(raw))));
     let expected: Vec<_> =
         expected.map(|payload| format!("{TOPIC}|sensor'); --|1|f|t|t|{payload}")).collect();
     assert_eq!(stored.lines().collect::<Vec<_>>(), expected);

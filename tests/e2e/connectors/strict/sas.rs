@@ -28,11 +28,8 @@ pub(super) fn verify(token: &[u8]) -> Option<SystemTime> {
 
 /// Decodes percent-encoding, and fails if a reserved character is not encoded.
 pub(super) fn decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut decoded = parts.next()?.to_owned();
-    for part in parts {
-        decoded.push(u8::from_str_radix(part.get(..2)?, 16).ok()?.into());
-        decoded.push_str(&part[2..]);
-    }
+    let is_escape = |part: &str| part.get(..2).is_some_and(|digits| hex::decode(digits).is_ok());
+    text.split('%').skip(1).all(is_escape).then_some(())?;
+    let decoded = percent_encoding::percent_decode_str(text).decode_utf8().ok()?.into_owned();
     (!text.contains(['/', '+', '=', ':', ' '])).then_some(decoded)
 }
