@@ -238,11 +238,6 @@ impl Authenticator {
         }
     }
 
-    /// Returns the proof of a client that knows the current password of a user, or `None` if the name has no password.
-    pub fn current_password(&self, name: &str, policy: &Policy) -> Option<Proof> {
-        self.find(name, Some(policy)).ok()??.proof()
-    }
-
     /// Returns whether any list contains the name, with or without a password.
     pub(crate) fn has_user(&self, name: &str, policy: &Policy) -> bool {
         self.find(name, Some(policy)).is_ok_and(|known| known.is_some())

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 use zwerm_access::{Change, RoleLimits};
-use zwerm_cluster::level::RESUME_ONLY;
 use zwerm_cluster::{
     AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, Lease, NodeContext, OutboxMessage,
     ShardError,
@@ -20,8 +19,8 @@ use zwerm_wire::{Connect, ReasonCode};
 use crate::access::{AclDenial, CountRequest, Identity, PolicyGate, UserConnections, release_client_ids};
 use crate::callbacks::ClusterCallbacks;
 use crate::client::{
-    Attached, Attempt, Claims, ClientContext, Clients, Detach, Interruptions, TokenKeys,
-    disconnect_all_withdrawn, review, review_decisions, run_housekeeping,
+    Attached, Attempt, Claims, ClientContext, Clients, Interruptions, TokenKeys, disconnect_all_withdrawn,
+    review, review_decisions, run_housekeeping,
 };
 use crate::config::Config;
 use crate::connector_drops::ConnectorDrops;
@@ -183,14 +182,8 @@ impl Broker {
         connect: &Connect,
         identity: Identity,
     ) -> Result<Option<Attached>, AttachError> {
-        let resume_only = self.context.cluster.control.level() >= RESUME_ONLY;
-        match self.claims.attach(connect, identity, &Attempt::now(), resume_only).await {
-            Ok(attached) if attached.session_present => Ok(Some(attached)),
-            Ok(attached) => {
-                let detach = Detach { session_expiry: Some(0), ..Detach::default() };
-                attached.attachment.detach(detach).await;
-                Ok(None)
-            }
+        match self.claims.attach(connect, identity, &Attempt::now(), true).await {
+            Ok(attached) => Ok(Some(attached)),
             Err(AttachError::NoSession) => Ok(None),
             Err(error) => Err(error),
         }

@@ -52,9 +52,6 @@ pub enum AttachError {
     /// The client or its will cannot be mounted.
     #[error(transparent)]
     Mount(#[from] MountError),
-    /// An older node would let any client take over the session of a mounted one.
-    #[error("mount points need feature level 5; upgrade all nodes first")]
-    MountUnsupported,
     /// The user has as many connections as its role allows.
     #[error("the user has reached the max_connections limit of its role")]
     ConnectionLimit,
@@ -77,12 +74,9 @@ impl AttachError {
     #[must_use]
     pub fn reason(self) -> ReasonCode {
         match self {
-            Self::Unavailable
-            | Self::Partitioned
-            | Self::Stale
-            | Self::NoPolicy
-            | Self::MountUnsupported
-            | Self::Undecided => ReasonCode::ServerUnavailable,
+            Self::Unavailable | Self::Partitioned | Self::Stale | Self::NoPolicy | Self::Undecided => {
+                ReasonCode::ServerUnavailable
+            }
             Self::TakenOver => ReasonCode::ServerBusy,
             Self::ReservedWill | Self::WillDenied | Self::Excluded | Self::Mount(_) => {
                 ReasonCode::NotAuthorized

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use zwerm_access::ClientKind;
 use zwerm_cluster::Cluster;
 use zwerm_cluster::ack::Notifier;
-use zwerm_cluster::level::PRESENCE;
 use zwerm_routing::EventKind;
 use zwerm_state_machine::presence::{Details, DisconnectReason, Event};
 use zwerm_state_machine::records::{Claim, Presence};
@@ -54,7 +53,7 @@ pub(crate) fn add_claim_details(
     protocol: Protocol,
     client: &ClientPermissions,
 ) {
-    claim.silent = client.is_internal() && cluster.control.level() >= PRESENCE;
+    claim.silent = client.is_internal();
     let Some(presence) = cluster.data.presence() else { return };
     let protocol = match protocol {
         _ if client.kind().is_socket() => "Socket.IO",
@@ -125,8 +124,7 @@ impl SubscriptionEvents {
         epoch: u64,
         filters: impl Iterator<Item = &'a TopicFilter>,
     ) -> Option<Box<PendingChange>> {
-        let control = &self.cluster.control;
-        let is_wanted = control.routes().routes_events(kind) && control.level() >= PRESENCE;
+        let is_wanted = self.cluster.control.routes().routes_events(kind);
         (is_wanted && !client.is_internal()).then(|| {
             let events = self.clone();
             let client_id = client.client_id().clone();

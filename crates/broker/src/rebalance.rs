@@ -13,7 +13,6 @@ use futures::future::join_all;
 use tokio::time::{Duration, Instant};
 use zwerm_access::ClientKind;
 use zwerm_cluster::Cluster;
-use zwerm_cluster::level::WORK_QUEUES;
 use zwerm_routing::{Destination, RouteTable};
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::Reassign;
@@ -40,7 +39,7 @@ pub(crate) async fn rebalance(cluster: &Cluster, local: &LocalSessions) {
     let mut backlog_since = BTreeMap::new();
     loop {
         cluster.next_round().await;
-        if cluster.control.level() < WORK_QUEUES || !cluster.lease.is_valid() {
+        if !cluster.lease.is_valid() {
             continue;
         }
         inject_bug!(Rebalance, continue);
@@ -56,8 +55,7 @@ pub(crate) async fn rebalance(cluster: &Cluster, local: &LocalSessions) {
     }
 }
 
-/// Samples the members on this node, and publishes the routes that are out of date. This also lists the members when the cluster
-/// reaches feature level 4.
+/// Samples the members on this node, and publishes the routes that are out of date.
 async fn publish_load(cluster: &Cluster, local: &LocalSessions, groups: &Groups) {
     let mut published = Vec::new();
     for (filter, members) in groups {

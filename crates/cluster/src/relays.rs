@@ -10,11 +10,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use zwerm_control::NodeContext;
-use zwerm_peers::proto::relay_request::Kind;
 use zwerm_peers::proto::{RelayPiece, RelayRequest};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
-use zwerm_state_machine::level::{RELAY, RELAY_ACTIVITY};
 
 /// The maximum number of incoming requests queued for the gateway.
 const MAX_QUEUED_REQUESTS: usize = 64;
@@ -58,8 +56,7 @@ impl Relays {
         self.incoming_rx.lock().take()
     }
 
-    /// Sends a request to another node's gateway. `data` is the first part of its body. Returns `None` if the cluster's
-    /// feature level is too low.
+    /// Sends a request to another node's gateway. `data` is the first part of its body.
     ///
     /// # Errors
     /// Fails if the node is unreachable.
@@ -68,16 +65,12 @@ impl Relays {
         node: NodeId,
         request: RelayRequest,
         data: Bytes,
-    ) -> Result<Option<(mpsc::Sender<RelayPiece>, BoxStream<'static, RelayPiece>)>, CallError> {
-        let needed = if request.kind() == Kind::Activity { RELAY_ACTIVITY } else { RELAY };
-        if self.ctx.control.level() < needed {
-            return Ok(None);
-        }
+    ) -> Result<(mpsc::Sender<RelayPiece>, BoxStream<'static, RelayPiece>), CallError> {
         let (pieces, taken) = mpsc::channel(MAX_PIECES_IN_FLIGHT);
         // This cannot fail, because the channel is still empty.
         let _sent = pieces.try_send(RelayPiece { request: Some(request), data, ..RelayPiece::default() });
         let answers = self.peers.relay(node, ReceiverStream::new(taken)).await?;
-        Ok(Some((pieces, until_error(answers))))
+        Ok((pieces, until_error(answers)))
     }
 
     pub(crate) async fn accept(

@@ -367,7 +367,7 @@ impl BaseServices {
             config.memory.clone(),
         ));
         let queues = Arc::new(Queues::new(member(), clone_replicas(), tasks.clone(), remote));
-        let (read_index_client, mut waiting) = ReadIndexClient::new(member(), clone_replicas());
+        let (read_index_client, mut waiting) = ReadIndexClient::new(clone_replicas());
         let read_index = Arc::new(ReadIndex::new(
             Arc::clone(&ctx.own),
             Arc::clone(groups),

@@ -115,7 +115,7 @@ impl<'a> RetainedSync<'a> {
         source: Option<Arc<dyn RetainedSource>>,
         reports: &mut Reports,
     ) -> Self {
-        // There is no checkpoint below feature level 6.
+        // A bridge that a release without checkpoints has stored has none.
         let saved = source.as_ref().and_then(|source| source.checkpoint());
         let loaded = saved.as_deref().map(|text| Checkpoint::load(text, settings));
         let is_checkpoint_assumed = !matches!(loaded, Some(Ok(_)));

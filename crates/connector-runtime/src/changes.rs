@@ -6,10 +6,9 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 use tokio::time::{Instant, timeout_at};
 use zwerm_api_types::{ConnectorChange, ConnectorOutcome};
-use zwerm_cluster::{ClusterData, ConnectorRefusal, LevelTooLow, StreamError};
+use zwerm_cluster::{ClusterData, ConnectorRefusal, StreamError};
 use zwerm_connector::{Definition, Invalid};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::STREAMS;
 use zwerm_state_machine::limits::MAX_CONNECTORS;
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{PauseConnector, PutConnector, Refusal};
@@ -37,9 +36,6 @@ pub enum ConnectorsError {
         "the cluster already has {MAX_CONNECTORS} connectors, which is the limit; delete or combine some"
     )]
     TooMany,
-    /// A node does not support the required feature level yet.
-    #[error("cannot store the connector yet: {0}")]
-    Level(#[from] LevelTooLow),
     /// A stream cannot be read.
     #[error(transparent)]
     Stream(#[from] StreamError),
@@ -86,9 +82,6 @@ pub(crate) async fn put(
     let definition = parse(&document)?;
     let workers = definition.common.workers;
     let stream = stream::stream_settings(&definition).cloned();
-    if stream.is_some() {
-        LevelTooLow::check(&cluster.control.state(), STREAMS)?;
-    }
     let document = Value::Object(document);
     let (outcome, document) = match cluster.control.state().connectors().get(name) {
         None => (ConnectorOutcome::Created, document.to_string()),
@@ -172,8 +165,7 @@ impl<'a> Request<'a> {
                     let problem = "a connector cannot become a stream or stop being one; use another name, or delete it first";
                     return Err(Invalid::new("type", problem).into());
                 }
-                Err(ConnectorRefusal::Refused(_)) => return Err(ConnectorsError::Unavailable),
-                Err(ConnectorRefusal::Level(level)) => return Err(level.into()),
+                Err(_) => return Err(ConnectorsError::Unavailable),
             }
         }
     }

@@ -12,7 +12,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zwerm_broker::{Broker, QueuedFilters};
 use zwerm_cluster::ClusterData;
 use zwerm_connector::{Definition, Invalid, Secrets};
-use zwerm_state_machine::level::{CONNECTORS, Level};
 use zwerm_state_machine::limits::MAX_CONNECTOR_PROBLEMS;
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{Connector, ConnectorProblem, ConnectorReport};
@@ -33,7 +32,7 @@ pub(crate) struct Checked {
     pub(crate) definition: Result<Definition, Invalid>,
     /// Why this node cannot run it. It can if this is empty.
     pub(crate) problems: Vec<String>,
-    /// A hash of the contents of its files and of the cluster's feature level. A change restarts its workers.
+    /// A hash of the contents of its files. A change restarts its workers.
     fingerprint: u64,
 }
 
@@ -55,13 +54,9 @@ pub(crate) async fn check_connectors(
         let connectors = Arc::clone(cluster.control.state().connectors());
         if connectors.version() != version || Instant::now() >= next_poll {
             let before = checks.borrow().clone();
-            let level = cluster.control.level();
             let mut after = Checks::new();
             for record in connectors.iter() {
-                after.insert(
-                    record.name.clone(),
-                    check(record, before.get(&record.name), secrets, level).await,
-                );
+                after.insert(record.name.clone(), check(record, before.get(&record.name), secrets).await);
             }
             let queued = after.iter().map(|(name, checked)| (name.clone(), queued_filters(cluster, checked)));
             broker.connector_drops().set_connectors(queued.collect());
@@ -81,17 +76,12 @@ pub(crate) async fn check_connectors(
     }
 }
 
-async fn check(
-    record: &Arc<Connector>,
-    before: Option<&Arc<Checked>>,
-    secrets: &Secrets,
-    level: Level,
-) -> Arc<Checked> {
+async fn check(record: &Arc<Connector>, before: Option<&Arc<Checked>>, secrets: &Secrets) -> Arc<Checked> {
     let same_version = before.filter(|before| before.record.version == record.version);
     let definition =
         same_version.map_or_else(|| parse_stored(&record.document), |same| same.definition.clone());
     let mut problems = Vec::new();
-    let mut fingerprint = u64::from(level);
+    let mut fingerprint = 0;
     match &definition {
         Err(invalid) => problems.push(format!(
             "this node does not support the definition, probably because it runs another version or build: {invalid}"
@@ -150,7 +140,7 @@ async fn report(cluster: &ClusterData, version: u64, problems: Vec<ConnectorProb
     let incarnation = cluster.own.incarnation();
     let report = ConnectorReport { node, incarnation, version, problems };
     let is_known = cluster.control.state().connectors().report(node) == Some(&report);
-    if is_known || cluster.control.level() < CONNECTORS || !cluster.control.is_up(node, incarnation) {
+    if is_known || !cluster.control.is_up(node, incarnation) {
         return;
     }
     let outcome = timeout(REPORT_TIMEOUT, cluster.change_connector("", Change::Report(report), "")).await;
@@ -168,8 +158,8 @@ mod tests {
         let document = r#"{"name":"c","type":"from-a-newer-version"}"#.to_owned();
         let record = Arc::new(Connector { name: "c".to_owned(), document, ..Connector::default() });
         let secrets = Secrets::new("/nonexistent".as_ref());
-        let checked = check(&record, None, &secrets, CONNECTORS).await;
-        assert!(Arc::ptr_eq(&checked, &check(&record, Some(&checked), &secrets, CONNECTORS).await));
+        let checked = check(&record, None, &secrets).await;
+        assert!(Arc::ptr_eq(&checked, &check(&record, Some(&checked), &secrets).await));
         let reported = problems(&Checks::from([("c".to_owned(), checked)]));
         assert!(matches!(&reported[..], [problem] if problem.unsupported && problem.text.contains("type")));
     }

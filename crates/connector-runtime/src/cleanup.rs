@@ -10,7 +10,6 @@ use tokio::time::sleep;
 use zwerm_api_types::dead_letters_id;
 use zwerm_cluster::ClusterData;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{CONNECTORS, DEAD_LETTERS};
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{Connector, ConnectorCleanup};
 
@@ -25,11 +24,10 @@ pub(crate) async fn clean_up_sessions(cluster: &ClusterData) {
     loop {
         topology.mark_unchanged();
         let control = cluster.control.state();
-        let due = control.connectors().with_deleted().filter(|connector| {
-            connector.needs_cleanup()
-                && control.level() >= CONNECTORS
-                && is_cleaner(cluster, &control, connector)
-        });
+        let due = control
+            .connectors()
+            .with_deleted()
+            .filter(|connector| connector.needs_cleanup() && is_cleaner(cluster, &control, connector));
         let due: Vec<_> = due.map(|connector| clean_up(cluster, connector)).collect();
         let has_failed = join_all(due).await.contains(&false);
         drop(control);
@@ -76,9 +74,6 @@ async fn clean_up(cluster: &ClusterData, connector: &Connector) -> bool {
 /// Deleting a session passes its messages on too, but only within shared subscriptions that the other workers still have.
 /// That suffices for the messages that arrive after the move has begun, because the new filters are in effect by then.
 async fn hand_over(cluster: &ClusterData, connector: &Connector, removed: &[String]) -> bool {
-    if cluster.control.level() < DEAD_LETTERS {
-        return true;
-    }
     if !(0..connector.workers).all(|worker| connector.is_ready(worker)) {
         return false;
     }

@@ -96,7 +96,7 @@ pub(crate) fn place(
 mod tests {
     use std::collections::BTreeSet;
 
-    use zwerm_state_machine::level::CONNECTORS;
+    use zwerm_state_machine::level::NEWEST;
     use zwerm_state_machine::records::control_command::Command;
     use zwerm_state_machine::records::control_reply::Reply;
     use zwerm_state_machine::records::set_connector::Change;
@@ -109,14 +109,7 @@ mod tests {
     }
 
     fn node(id: u64) -> Node {
-        Node {
-            id,
-            incarnation: 1,
-            name: format!("n{id}"),
-            up: true,
-            newest_level: CONNECTORS,
-            ..Node::default()
-        }
+        Node { id, incarnation: 1, name: format!("n{id}"), up: true, newest_level: NEWEST, ..Node::default() }
     }
 
     /// Reports that a node has checked version 1. `unsupported` describes its problem with the connector `c`, if any.
@@ -136,7 +129,7 @@ mod tests {
             nodes: (1..=4).map(node).collect(),
             shards: 1,
             placement: vec![Placement { voters: vec![1, 2, 3], ..Placement::default() }],
-            level: CONNECTORS,
+            level: NEWEST,
             ..Bootstrap::default()
         };
         apply(&mut control, Command::Bootstrap(bootstrap));

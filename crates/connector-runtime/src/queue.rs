@@ -8,10 +8,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 use zwerm_cluster::ack::Notifier;
-use zwerm_cluster::{ClusterData, Fence, LevelTooLow, QueuedMessage, ShardError};
+use zwerm_cluster::{ClusterData, Fence, QueuedMessage, ShardError};
 use zwerm_connector::MessageId;
 use zwerm_state_machine::QueueIds;
-use zwerm_state_machine::level::DEAD_LETTERS;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
 use zwerm_state_machine::records::{
@@ -33,9 +32,6 @@ pub enum QueueError {
     /// The session has not been created yet, or was deleted.
     #[error("the queue does not exist")]
     Missing,
-    /// A node does not support the required feature level yet.
-    #[error(transparent)]
-    Level(#[from] LevelTooLow),
     /// The queue's shard is slow or cannot be reached.
     #[error("the shard of a queue did not finish in time")]
     Unavailable,
@@ -63,7 +59,6 @@ impl Queue {
 
     pub(crate) async fn request(&self, command: Command) -> Result<Reply, QueueError> {
         let cluster = &self.cluster;
-        LevelTooLow::check(&cluster.control.state(), DEAD_LETTERS)?;
         let shard = cluster.shard_of(&self.client_id).and_then(|shard| cluster.shards.client(shard));
         shard.ok_or(QueueError::Unavailable)?.request(command).await.map_err(|error| match error {
             ShardError::Refused(Refusal::Limit) => QueueError::Full,

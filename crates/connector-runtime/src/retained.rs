@@ -13,7 +13,6 @@ use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 use zwerm_connector::{Condition, Definition, Filter, Message, MessageId, RetainedSource, RetainedValue};
-use zwerm_state_machine::level::CHECKPOINTS;
 use zwerm_state_machine::records::SaveCheckpoint;
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_wire::TopicFilter;
@@ -42,8 +41,7 @@ impl RetainedSource for Retained {
 
     fn wait_for_backlog(&self) -> BoxFuture<'_, u64> {
         let started_ms = self.queue.cluster.now_ms();
-        // If the queue cannot be listed, any message may still be in it.
-        self.wait_until_finished().map(move |finished| finished.map_or(0, |()| started_ms)).boxed()
+        self.wait_until_finished().map(move |()| started_ms).boxed()
     }
 
     fn stored(self: Arc<Self>, filters: Vec<Filter>) -> BoxStream<'static, RetainedValue> {
@@ -54,7 +52,8 @@ impl RetainedSource for Retained {
     fn restored_until_ms(&self) -> BoxFuture<'_, u64> {
         Box::pin(async move {
             let (mut after, mut until_ms) = (0, 0);
-            while let Some(Page { listing, mut messages }) = retry(|| self.queue.read(after)).await {
+            loop {
+                let Page { listing, mut messages } = retry(|| self.queue.read(after)).await;
                 messages.retain(|(_, queued)| {
                     listing.kept_ids.iter().any(|kept| queued.position <= kept.last_position)
                 });
@@ -82,10 +81,7 @@ impl RetainedSource for Retained {
     fn save(&self, checkpoint: String) -> BoxFuture<'_, bool> {
         let cluster = &self.queue.cluster;
         let change = Change::Checkpoint(SaveCheckpoint { version: self.version, text: checkpoint });
-        Box::pin(async move {
-            cluster.control.level() < CHECKPOINTS
-                || cluster.change_connector(&self.name, change, "").await.is_ok()
-        })
+        Box::pin(async move { cluster.change_connector(&self.name, change, "").await.is_ok() })
     }
 }
 
@@ -103,7 +99,7 @@ impl Retained {
         let mut after = 0;
         let mut last = u64::MAX;
         while after < last {
-            let Page { listing, messages } = retry(|| self.queue.read(after)).await?;
+            let Page { listing, messages } = retry(|| self.queue.read(after)).await;
             last = last.min(listing.last_position);
             after = messages.last()?.1.position;
             for (id, queued) in messages {
@@ -118,13 +114,13 @@ impl Retained {
         Some(())
     }
 
-    async fn wait_until_finished(&self) -> Option<()> {
+    async fn wait_until_finished(&self) {
         let mut last = u64::MAX;
         loop {
-            let listing = retry(|| self.queue.list(0)).await?;
+            let listing = retry(|| self.queue.list(0)).await;
             last = last.min(listing.last_position);
             if listing.positions.first().is_none_or(|oldest| *oldest > last) {
-                return Some(());
+                return;
             }
             sleep(RETRY_DELAY).await;
         }
@@ -159,13 +155,11 @@ impl Retained {
     }
 }
 
-/// Repeats a request until the shard answers. Returns `None` if the feature level is too low for it.
-async fn retry<T, F: Future<Output = Result<T, QueueError>>>(request: impl Fn() -> F) -> Option<T> {
+/// Repeats a request until the shard answers.
+async fn retry<T, F: Future<Output = Result<T, QueueError>>>(request: impl Fn() -> F) -> T {
     loop {
-        match request().await {
-            Ok(reply) => return Some(reply),
-            Err(QueueError::Level(_)) => return None,
-            Err(_) => {}
+        if let Ok(reply) = request().await {
+            return reply;
         }
         sleep(RETRY_DELAY).await;
     }

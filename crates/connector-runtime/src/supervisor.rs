@@ -13,7 +13,6 @@ use zwerm_broker::Broker;
 use zwerm_cluster::ClusterData;
 use zwerm_connector::Secrets;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::CONNECTORS;
 use zwerm_state_machine::records::Connector;
 
 use crate::checks::{Checked, Checks};
@@ -112,9 +111,8 @@ impl Supervisor {
 
     fn reconcile(&mut self, control: &Control, checks: &Checks) {
         let cluster = self.cluster.clone();
-        let is_candidate = control.level() >= CONNECTORS
-            && cluster.control.is_up(cluster.own.id, cluster.own.incarnation())
-            && !cluster.own.is_draining();
+        let is_candidate =
+            cluster.control.is_up(cluster.own.id, cluster.own.incarnation()) && !cluster.own.is_draining();
         let mut before = std::mem::take(&mut self.running);
         let seen = std::mem::take(&mut self.first_seen);
         for record in control.connectors().iter().filter(|_| is_candidate) {

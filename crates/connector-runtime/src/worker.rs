@@ -11,7 +11,6 @@ use zwerm_broker::{Attached, Attachment, Broker, Detach};
 use zwerm_cluster::ClusterData;
 use zwerm_connector::{Context, Definition, Failure, RetainedState, Secrets};
 use zwerm_state_machine::QueueIds;
-use zwerm_state_machine::level::{DEAD_LETTERS, STREAMS};
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{Connector, PauseConnector, WorkerReady};
 
@@ -20,7 +19,7 @@ use crate::dead_letters::DeadLetterWriter;
 use crate::inbound::Intake;
 use crate::outbound::Outbound;
 use crate::panics::PanicGuard;
-use crate::queue::{Queue, QueueError};
+use crate::queue::Queue;
 use crate::status::Status;
 use crate::text::shorten;
 use crate::transfer::{Ending, Transfer};
@@ -97,11 +96,7 @@ impl Worker {
     ) -> Ending {
         let cluster = &self.cluster;
         let is_stream = checked.record.stream.is_some();
-        // A restored cluster has its streams before it has raised its level.
-        if !cluster.lease.is_valid()
-            || self.current().is_none()
-            || (is_stream && cluster.control.level() < STREAMS)
-        {
+        if !cluster.lease.is_valid() || self.current().is_none() {
             return Ending::Lost;
         }
         let attaching =
@@ -149,11 +144,9 @@ impl Worker {
         let Some(current) = self.current().filter(|current| current.version == record.version) else {
             return false;
         };
-        if self.cluster.control.level() >= DEAD_LETTERS {
-            let queue = Queue::new(&self.cluster, self.status.client_id.clone());
-            if session::unless_kicked(&mut attached.attachment, queue.count_drops()).await != Some(Ok(())) {
-                return false;
-            }
+        let queue = Queue::new(&self.cluster, self.status.client_id.clone());
+        if session::unless_kicked(&mut attached.attachment, queue.count_drops()).await != Some(Ok(())) {
+            return false;
         }
         let worker = self.status.index;
         let wanted = session::subscriptions(record, definition);
@@ -187,13 +180,15 @@ impl Worker {
             secrets: self.secrets.clone(),
         };
         let queue = Queue::new(cluster, status.client_id.clone());
-        let kept_ids = match session::unless_kicked(attachment, queue.list(0)).await {
-            Some(Ok(listing)) => listing.kept_ids,
-            Some(Err(QueueError::Level(_))) => Vec::new(),
-            Some(Err(_)) | None => return Ending::Lost,
+        let Some(Ok(listing)) = session::unless_kicked(attachment, queue.list(0)).await else {
+            return Ending::Lost;
         };
-        let ids =
-            QueueIds::new(&context.cluster_id, &status.client_id, attachment.session_number(), kept_ids);
+        let ids = QueueIds::new(
+            &context.cluster_id,
+            &status.client_id,
+            attachment.session_number(),
+            listing.kept_ids,
+        );
         let common = &definition.common;
         let mut transfer = Transfer {
             cluster,

@@ -29,7 +29,8 @@ pub trait RetainedSource: Debug + Send + Sync {
     /// Returns how many messages the queue has dropped, if this node stores it.
     fn dropped(&self) -> Option<u64>;
 
-    /// Returns the text that was last saved. It is empty for a new connector, and missing for one from before feature level 6.
+    /// Returns the text that was last saved. It is empty for a new connector, and missing for one that a release without
+    /// checkpoints has stored.
     fn checkpoint(&self) -> Option<String>;
 
     /// Saves a text of at most 16 KiB. Returns false if that should be tried again.

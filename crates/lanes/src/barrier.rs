@@ -19,7 +19,6 @@ use zwerm_control::NodeContext;
 use zwerm_peers::Peers;
 use zwerm_raft::NodeId;
 use zwerm_runtime::Tasks;
-use zwerm_state_machine::level::FLUSHED_LANES;
 
 /// A handle for waiting on the lanes from all other nodes.
 #[derive(Debug)]
@@ -61,7 +60,7 @@ impl LaneBarrier {
     /// Waits until everything that was in a lane to this node before the call has been delivered here. Cancel safe.
     ///
     /// It gives up on a lane that takes longer than [`TIMEOUT`](Self::TIMEOUT), and on a node that is suspended or cannot be
-    /// called. Below feature level 7, it waits for nothing.
+    /// called.
     #[must_use = "it does not wait unless it is polled"]
     pub fn passed(&self) -> LanesPassed {
         let passed = self.0.next.lock().clone();
@@ -103,9 +102,6 @@ async fn run_rounds(context: &NodeContext, peers: &Peers, rounds: &Rounds, mut n
 }
 
 fn active_peers(NodeContext { control, own, .. }: &NodeContext) -> BTreeSet<NodeId> {
-    if control.level() < FLUSHED_LANES {
-        return BTreeSet::new();
-    }
     let nodes = control.up_nodes().into_iter().map(|(node, _)| node);
     nodes.filter(|node| *node != own.id && !control.is_suspended(*node)).collect()
 }

@@ -3,17 +3,17 @@
 //! ```text
 //! record  := sequence-delta:varint marks [count:varint (length:varint filter [member:u64le])*] [waited-ms:varint] body-length:varint body
 //! marks   := 0x01 plain subscribers match | 0x02 groups (filters) follow | 0x04 the time it waited follows
-//!            | 0x08 each group names a member (level 4)
+//!            | 0x08 each group names a member
 //! body    := flags publisher-length:varint publisher topic-length:varint topic
 //!            [shard:varint outbox-sequence:varint] [version:varint] [expiry-ms:varint] [properties-length:varint properties]
 //!            payload (the rest)
-//! flags   := qos (2 bits) | 0x04 retain | 0x08 properties | 0x10 expiry | 0x20 of a shard's outbox | 0x40 version (level 3)
-//!            | 0x80 follows a queued value (ignored before level 7)
+//! flags   := qos (2 bits) | 0x04 retain | 0x08 properties | 0x10 expiry | 0x20 of a shard's outbox | 0x40 version
+//!            | 0x80 follows a queued value
 //! ```
 //!
 //! The body is encoded once and copied into the batch of every peer. Only the target and the waiting time differ per
 //! peer, and the receiver subtracts that time from the expiry. The properties are a `zwerm.records.v1.Properties`.
-//! From level 7 on, a record without marks is the marker of a flush (`lane/flush.rs`). Start at [`Body::encode`].
+//! A record without marks is the marker of a flush (`lane/flush.rs`). Start at [`Body::encode`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use bytestring::ByteString;
@@ -102,7 +102,7 @@ pub struct Record {
     pub retain: bool,
     /// The outbox position, if a shard published it.
     pub origin: Option<Origin>,
-    /// The version that its shard assigned to a retained message, or 0. Shards assign none until all nodes support it.
+    /// The version that its shard assigned to a retained message, or 0.
     pub version: u64,
     /// Whether it is a retained message whose predecessor may still be in the queues of persistent sessions.
     pub follows_queued: bool,
@@ -146,7 +146,7 @@ pub struct Outgoing<'a> {
     pub retain: bool,
     /// The outbox position, if a shard published it.
     pub origin: Option<Origin>,
-    /// The version that its shard assigned to a retained message, or 0. Shards assign none until all nodes support it.
+    /// The version that its shard assigned to a retained message, or 0.
     pub version: u64,
     /// Whether it is a retained message whose predecessor may still be in the queues of persistent sessions.
     pub follows_queued: bool,

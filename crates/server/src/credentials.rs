@@ -10,7 +10,6 @@ use subtle::ConstantTimeEq as _;
 use zwerm_admin::{ControlError, ControlFuture, Credentials, LoginSession, SecretHash, SessionOrigin};
 use zwerm_api_types::{ApiRole, NewToken, TokenRow};
 use zwerm_cluster::{Cluster, CredentialsError};
-use zwerm_state_machine::level::API_TOKENS;
 use zwerm_state_machine::records::dashboard_session::Origin;
 use zwerm_state_machine::records::set_credentials::Change;
 use zwerm_state_machine::records::{self, ApiToken, DashboardSession};
@@ -60,13 +59,8 @@ impl Credentials for StoredCredentials {
     }
 
     fn find_token(&self, hash: &SecretHash) -> Option<TokenRow> {
-        let control = self.control();
-        // A restored cluster that is held at a lower feature level could not revoke the tokens from its backup.
-        if control.level() < API_TOKENS && control.blocking_nodes(API_TOKENS).next().is_some() {
-            return None;
-        }
         let is_match = |token: &&ApiToken| bool::from(token.hash[..].ct_eq(hash));
-        control.credentials().tokens().find(is_match).map(token_row)
+        self.control().credentials().tokens().find(is_match).map(token_row)
     }
 
     fn add_token(&self, token: NewToken, hash: SecretHash, by: String) -> ControlFuture<'_, TokenRow> {

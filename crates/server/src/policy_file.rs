@@ -19,7 +19,6 @@ use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::Xxh3Default;
 use zwerm_access::{Change, File, MAX_TEXT, Origin, ParsedPolicy, Policy, PolicyError};
 use zwerm_broker::{Broker, PolicyGate};
-use zwerm_cluster::level::Level;
 use zwerm_cluster::{ChangeAccess, Lease, NodeContext};
 use zwerm_config::Config;
 use zwerm_transport::FileStamp;
@@ -220,7 +219,7 @@ async fn propose(texts: &Texts, broker: &Broker, state_path: &Path) -> anyhow::R
              changes"
         );
     } else {
-        let changes = changes(texts, &access.policy, node.control.level())?;
+        let changes = changes(texts, &access.policy)?;
         if !changes.is_empty() {
             let base = access.version;
             let origin = Origin::File;
@@ -258,7 +257,7 @@ fn has_file_entries(policy: &Policy) -> bool {
 
 /// Returns the changes that make the policy match the files. Entries from an earlier version of the files that are no
 /// longer in them are deleted.
-fn changes(texts: &Texts, now: &Policy, level: Level) -> Result<Vec<Change>, PolicyError> {
+fn changes(texts: &Texts, now: &Policy) -> Result<Vec<Change>, PolicyError> {
     let ParsedPolicy { policy: mut to, roles, users } = policy(texts, now)?;
     for (name, _) in now.roles.iter().filter(|(name, role)| role.from_file && !roles.contains(*name)) {
         to.roles.remove(name);
@@ -276,16 +275,13 @@ fn changes(texts: &Texts, now: &Policy, level: Level) -> Result<Vec<Change>, Pol
             Arc::make_mut(user).from_file = true;
         }
     }
-    if let Some(warning) = keep_names_verified(now, &mut to, level) {
-        tracing::warn!("auth.policy_file: {warning}");
-    }
+    keep_names_verified(now, &mut to);
     Ok(now.changes_to(&to, true))
 }
 
 #[cfg(test)]
 mod tests {
     use zwerm_access::EVERYONE;
-    use zwerm_cluster::level::NEWEST;
 
     use super::*;
 
@@ -294,7 +290,7 @@ mod tests {
     }
 
     fn applied(policy: &Policy, text: &str) -> Policy {
-        let changes = changes(&texts(text), policy, NEWEST).unwrap();
+        let changes = changes(&texts(text), policy).unwrap();
         policy.with(changes, Origin::File).unwrap()
     }
 
@@ -307,11 +303,7 @@ mod tests {
         assert_eq!(names(&first), ["a", "anonymous", "everyone", "made"]);
         assert!(first.roles["a"].from_file && !first.roles["made"].from_file && first.users["x"].from_file);
         assert_eq!(
-            changes(
-                &texts("role.a.rules = []\nrole.everyone.rules = []\nuser.x.roles = [\"a\"]"),
-                &first,
-                NEWEST
-            ),
+            changes(&texts("role.a.rules = []\nrole.everyone.rules = []\nuser.x.roles = [\"a\"]"), &first),
             Ok(vec![])
         );
         let then = applied(&first, "role.made.rules = []");

@@ -16,7 +16,6 @@ use zwerm_lanes::ack::WakeBatch;
 use zwerm_peers::proto::KickRequest;
 use zwerm_raft::Pace;
 use zwerm_runtime::{MemoryShare, Tasks};
-use zwerm_state_machine::level::STREAMED_CALLS;
 use zwerm_state_machine::records::{
     Owner, Release, ShardBatch, ShardCommand, ShardReplies, ShardReply, shard_command::Command,
     shard_reply::Reply,
@@ -123,7 +122,7 @@ impl Batches {
 
     /// Returns the interval to announce to the leader, or zero if it should not wait for other nodes.
     fn pace(&self, interval: Duration) -> Duration {
-        let is_paced = !interval.is_zero() && self.shards.level() >= STREAMED_CALLS && self.nodes_up() > 1;
+        let is_paced = !interval.is_zero() && self.nodes_up() > 1;
         if is_paced { interval } else { Duration::ZERO }
     }
 

@@ -16,10 +16,6 @@ use zwerm_control::{Membership, NodeContext};
 use zwerm_lanes::ack::AckGuard;
 use zwerm_routing::Destination;
 use zwerm_runtime::{Backoff, MemoryBudget, MemoryShare};
-use zwerm_state_machine::level::{
-    DISOWN, FENCED_MESSAGES, Level, MEMORY_BUDGETS, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS,
-    SUPERSEDED_RETAINED, WILL_OVERRIDE, WORK_QUEUES,
-};
 use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_SUPERSEDED, MAX_TRIMMED};
 use zwerm_state_machine::records::{
     Acknowledge, Claim, Claimed, Complete, Delay, Deliver, Disown, EndReplay, Enqueue, MemoryState, Pick,
@@ -126,9 +122,9 @@ impl Shards {
     }
 
     /// Returns the value for [`Retain::max_superseded`].
-    fn max_superseded(&self, level: Level) -> u32 {
+    fn max_superseded(&self) -> u32 {
         let fitting = self.share(MemoryShare::Superseded) / SUPERSEDED_RECORD_BYTES;
-        if level >= MEMORY_BUDGETS && fitting < MAX_SUPERSEDED { fitting.max(1) as u32 } else { 0 }
+        if fitting < MAX_SUPERSEDED { fitting.max(1) as u32 } else { 0 }
     }
 
     /// Keeps [`space`](Self::space) up to date until the node stops.
@@ -139,11 +135,8 @@ impl Shards {
     /// Drops the oldest messages of a client's queue until at most `keep_bytes` remain, and returns how many it dropped.
     ///
     /// # Errors
-    /// [`ShardError::Refused`] if the session has ended, and [`ShardError::Unavailable`] below feature level 4.
+    /// [`ShardError::Refused`] if the session has ended, and [`ShardError::Unavailable`] if the node shuts down first.
     pub async fn trim(&self, client_id: &str, keep_bytes: u64) -> Result<u64, ShardError> {
-        if self.level() < STORAGE_FAULTS {
-            return Err(ShardError::Unavailable);
-        }
         let mut total = 0;
         loop {
             let dropped =
@@ -157,7 +150,7 @@ impl Shards {
     }
 
     /// Moves unsent messages of a shared subscription from a client's queue to other members, and returns their
-    /// positions. It requires feature level 4.
+    /// positions.
     ///
     /// # Errors
     /// After [`ShardError::Refused`], nothing was moved. After any other error, the outcome is unknown.
@@ -190,16 +183,6 @@ impl Shards {
         (first..shards).chain(0..first).find(|shard| !has_only_offline(*shard)).or(Some(first))
     }
 
-    /// Returns the cluster's feature level.
-    pub(crate) fn level(&self) -> Level {
-        self.membership.level()
-    }
-
-    /// Returns the incarnation that a message may name at the cluster's feature level.
-    fn fence(&self, incarnation: u64) -> u64 {
-        if self.level() >= FENCED_MESSAGES { incarnation } else { 0 }
-    }
-
     /// Claims ownership of a client ID.
     ///
     /// # Errors
@@ -212,17 +195,16 @@ impl Shards {
     ///
     /// # Errors
     /// [`ShardError::Unavailable`] if the node shuts down first.
-    pub async fn release(&self, mut release: Release) -> Result<(), ShardError> {
-        release.will_payload.take_if(|_| self.level() < WILL_OVERRIDE);
+    pub async fn release(&self, release: Release) -> Result<(), ShardError> {
         self.client_of(&release.client_id)?.release(release).await
     }
 
     /// Releases the client IDs of deleted users in every shard. `users` are numbers as in [`Claim::user`].
     ///
     /// # Errors
-    /// [`ShardError::Unavailable`] below feature level 4, and when the node stops first.
+    /// [`ShardError::Unavailable`] if the node shuts down first.
     pub async fn disown(&self, users: &[u64]) -> Result<(), ShardError> {
-        let queues = self.queues.get().filter(|_| self.level() >= DISOWN).ok_or(ShardError::Unavailable)?;
+        let queues = self.queues.get().ok_or(ShardError::Unavailable)?;
         for users in users.chunks(MAX_DISOWNED) {
             try_join_all(
                 queues.iter().map(|queue| queue.submit(Command::Disown(Disown { users: users.to_vec() }))),
@@ -277,7 +259,7 @@ impl Shards {
 
     /// Waits until the first of some outbox entries is published, and returns how many of them are, up to the first that is
     /// not. The shard may have no replica on this node, so it is asked at growing intervals. If there is a
-    /// `replica`, it only says when to ask again. It requires feature level 6.
+    /// `replica`, it only says when to ask again.
     ///
     /// # Errors
     /// [`ShardError::Unavailable`] if the node shuts down first.
@@ -316,15 +298,7 @@ impl Shards {
         if self.space.memory(shard) == MemoryState::Backlogged {
             return Err(ShardError::Busy);
         }
-        let enqueue = || {
-            let mut enqueue = message();
-            enqueue.incarnation = self.fence(enqueue.incarnation);
-            if !enqueue.groups.is_empty() && self.level() < WORK_QUEUES {
-                (enqueue.members, enqueue.redispatched) = (Vec::new(), false);
-            }
-            Command::Enqueue(enqueue)
-        };
-        self.try_submit(shard, MESSAGE_LIMITS, enqueue, || Some(guard()))
+        self.try_submit(shard, MESSAGE_LIMITS, || Command::Enqueue(message()), || Some(guard()))
     }
 
     /// Like [`enqueue`](Self::enqueue), for a QoS 0 message, whose outcome nobody waits for.
@@ -337,11 +311,7 @@ impl Shards {
         message: impl FnOnce() -> Enqueue,
     ) -> Result<(), ShardError> {
         let client = self.client(shard).ok_or(ShardError::Unavailable)?;
-        let enqueue = || {
-            let enqueue = message();
-            Command::Enqueue(Enqueue { incarnation: self.fence(enqueue.incarnation), ..enqueue })
-        };
-        match client.try_submit(MESSAGE_LIMITS, enqueue, || None) {
+        match client.try_submit(MESSAGE_LIMITS, || Command::Enqueue(message()), || None) {
             Err(ShardError::Busy) if client.is_stalled() => Err(ShardError::Unavailable),
             outcome => outcome,
         }
@@ -411,10 +381,6 @@ impl Shards {
         acknowledge: impl FnOnce() -> Acknowledge,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), ShardError> {
-        // Below this level, a takeover does not wait for the release.
-        if self.level() < ORDERED_TAKEOVER {
-            return self.acknowledge(shard, acknowledge, guard);
-        }
         self.client(shard)
             .ok_or(ShardError::Unavailable)?
             .try_defer(|| Command::Acknowledge(acknowledge()), guard)
@@ -431,15 +397,14 @@ impl Shards {
         retain: impl FnOnce() -> Retain,
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
-        let level = self.context.control.level();
         let retain = || {
             let retain = retain();
             let is_large =
                 retain.message.as_ref().is_some_and(|message| message.payload.len() >= MIN_OUT_OF_LINE_BYTES);
             Command::Retain(Retain {
-                track_superseded: level >= SUPERSEDED_RETAINED,
-                max_superseded: self.max_superseded(level),
-                out_of_line: is_large && level >= RETAINED_OUT_OF_LINE,
+                track_superseded: true,
+                max_superseded: self.max_superseded(),
+                out_of_line: is_large,
                 ..retain
             })
         };
@@ -457,11 +422,7 @@ impl Shards {
         delay: impl FnOnce() -> Delay,
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
-        let delay = || {
-            let delay = delay();
-            Command::Delay(Delay { incarnation: self.fence(delay.incarnation), ..delay })
-        };
-        self.try_submit(shard, MESSAGE_LIMITS, delay, || Some(guard()))
+        self.try_submit(shard, MESSAGE_LIMITS, || Command::Delay(delay()), || Some(guard()))
     }
 
     /// Records the shared subscription destinations chosen for a QoS 2 outbox message, before it is sent. A later

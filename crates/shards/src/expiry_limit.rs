@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use zwerm_control::{NodeContext, shard_of_group};
+use zwerm_control::shard_of_group;
 use zwerm_raft::Group;
-use zwerm_state_machine::level::LIMIT_EXPIRY;
 use zwerm_state_machine::records::{LimitExpiry, Tick, shard_command::Command};
 
 use crate::proposal_queue::{ShardClient, ShardError};
@@ -14,17 +13,11 @@ use crate::replica::ShardView;
 /// The time between two scans. They are repeated because a node with a higher maximum may still create sessions.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The time before another attempt, after a failure or while the feature level of the cluster is too low.
+/// The time before another attempt after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Limits the sessions of a shard whenever this node leads it, until the node shuts down or the replica is removed.
-pub(crate) async fn limit_expiry(
-    context: &NodeContext,
-    maximum_s: u32,
-    group: &Group,
-    view: &ShardView,
-    client: &ShardClient,
-) {
+pub(crate) async fn limit_expiry(maximum_s: u32, group: &Group, view: &ShardView, client: &ShardClient) {
     if maximum_s == u32::MAX {
         return;
     }
@@ -35,9 +28,7 @@ pub(crate) async fn limit_expiry(
         let leads = group.is_leader();
         // A new leader may not have applied its whole log yet. It has once a command of its own is answered.
         is_current = leads && (is_current || client.submit(Command::Tick(Tick {})).await.is_ok());
-        let is_done = is_current
-            && context.control.level() >= LIMIT_EXPIRY
-            && scan(shard, maximum_s, view, client).await.is_ok();
+        let is_done = is_current && scan(shard, maximum_s, view, client).await.is_ok();
         tokio::select! {
             changed = role.changed() => if changed.is_err() { return },
             () = sleep(if is_done { RESCAN_INTERVAL } else { RETRY_DELAY }), if leads => {}

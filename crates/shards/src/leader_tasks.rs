@@ -64,7 +64,7 @@ impl LeaderTasks {
         let limited = Arc::clone(&shard);
         self.tasks.spawn("session expiry limit", async move {
             let (deps, group, view, client) = &*limited;
-            limit_expiry(&deps.context, deps.session_expiry_maximum, group, view, client).await;
+            limit_expiry(deps.session_expiry_maximum, group, view, client).await;
         });
         let publisher = Arc::clone(&shard);
         self.tasks.spawn("shard outbox", async move {

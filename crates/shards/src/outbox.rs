@@ -28,8 +28,6 @@ use zwerm_lanes::{Origin, SoleSender, SoleSenderProof};
 use zwerm_raft::Group;
 use zwerm_routing::Destination;
 use zwerm_runtime::MemoryShare;
-use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::level::OUTBOX_PROGRESS;
 use zwerm_state_machine::limits::OUTBOX_WINDOW;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::{Message, PinnedRoute};
@@ -157,8 +155,7 @@ impl Publisher<'_> {
             if let Err(interruption) = self.fill(&mut window).await {
                 return interruption;
             }
-            let may_pass = self.may_pass();
-            if let Some((command, proofs)) = window.take_progress(may_pass, Instant::now()) {
+            if let Some((command, proofs)) = window.take_progress(Instant::now()) {
                 if self.client.submit(command).await.is_err() {
                     return Interruption::Retry;
                 }
@@ -168,7 +165,7 @@ impl Publisher<'_> {
                 }
                 continue;
             }
-            let pass_at = window.pass_at().filter(|_| may_pass);
+            let pass_at = window.pass_at();
             let has_entries = self.view.state().outbox_len() > 0;
             // All branches are cancel safe.
             let changed = tokio::select! {
@@ -193,11 +190,6 @@ impl Publisher<'_> {
     /// Returns whether a quorum confirms that this term lasts. This replica has then applied everything committed before.
     async fn confirm_leadership(&self) -> bool {
         self.group.linearize().await.is_ok() && self.leads()
-    }
-
-    fn may_pass(&self) -> bool {
-        inject_bug!(PassStalledOutbox, return false);
-        self.route_table.level() >= OUTBOX_PROGRESS
     }
 
     /// Proves that no other leader has sent these entries, whose removal is committed.

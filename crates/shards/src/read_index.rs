@@ -13,11 +13,10 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
-use zwerm_control::{Groups, Membership, group_of};
+use zwerm_control::{Groups, group_of};
 use zwerm_peers::proto::ReadIndexRequest;
 use zwerm_peers::{LocalNode, Peers};
 use zwerm_raft::NodeId;
-use zwerm_state_machine::level::READ_INDEX;
 
 use crate::replica::ShardView;
 use crate::replicas::Replicas;
@@ -54,7 +53,6 @@ type Waiter = oneshot::Sender<Arc<ShardView>>;
 /// A handle for waiting until local replicas have caught up.
 #[derive(Debug)]
 pub struct ReadIndexClient {
-    membership: Arc<Membership>,
     replicas: Arc<Replicas>,
     requests: mpsc::Sender<(u32, Waiter)>,
     permits: Semaphore,
@@ -67,9 +65,9 @@ pub struct ReadQueue(mpsc::Receiver<(u32, Waiter)>);
 impl ReadIndexClient {
     /// Creates the handle and the queue that [`ReadIndex::run`] serves.
     #[must_use]
-    pub fn new(membership: Arc<Membership>, replicas: Arc<Replicas>) -> (Self, ReadQueue) {
+    pub fn new(replicas: Arc<Replicas>) -> (Self, ReadQueue) {
         let (requests, receiver) = mpsc::channel(MAX_WAITERS);
-        (Self { membership, replicas, requests, permits: Semaphore::new(MAX_WAITERS) }, ReadQueue(receiver))
+        (Self { replicas, requests, permits: Semaphore::new(MAX_WAITERS) }, ReadQueue(receiver))
     }
 
     async fn caught_up(&self, shard: u32) -> Option<(u32, Arc<ShardView>)> {
@@ -85,8 +83,7 @@ impl ReadIndexClient {
     /// # Cancel safety
     /// Cancel safe.
     pub(crate) async fn catch_up(&self, shards: impl Iterator<Item = u32>) -> CaughtUp {
-        let is_supported = self.membership.level() >= READ_INDEX;
-        let is_local = |shard: &u32| is_supported && self.replicas.readable(*shard).is_some();
+        let is_local = |shard: &u32| self.replicas.readable(*shard).is_some();
         let caught_up = join_all(shards.filter(is_local).map(|shard| self.caught_up(shard))).await;
         CaughtUp(caught_up.into_iter().flatten().collect())
     }

@@ -3,7 +3,7 @@
 //! A filter without wildcards involves one shard, and one with wildcards involves all. A read has two steps:
 //!
 //! 1. [`Retained::look_up`] asks the shard leaders, in a batch with the filters of other clients (`lookups.rs`). Most
-//!    filters match little or nothing, and are complete after this step. It is skipped below feature level 4.
+//!    filters match little or nothing, and are complete after this step.
 //! 2. [`Retained::read`] streams the remaining shards, from local replicas that have caught up (`read_index.rs`) or
 //!    otherwise from their leaders. An interrupted stream resumes after the last topic that it returned, so no topic
 //!    appears twice and later results are at least as recent.
@@ -34,7 +34,6 @@ use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
 use zwerm_runtime::Tasks;
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::level::RETAINED_LOOKUPS;
 use zwerm_state_machine::records::Message;
 use zwerm_wire::TopicFilter;
 
@@ -118,7 +117,7 @@ impl Retained {
         let mut found = Vec::with_capacity(filters.len());
         let mut bytes = 0;
         let mut rest = filters;
-        while !rest.is_empty() && bytes < MAX_FOUND_BYTES && self.membership.level() >= RETAINED_LOOKUPS {
+        while !rest.is_empty() && bytes < MAX_FOUND_BYTES {
             let (lookup, later) = rest.split_at(lookup_len(rest));
             let Some(matches) = self.lookups.look_up(lookup.to_vec()).await else { break };
             let messages = matches.iter().flat_map(|matches| &matches.messages);

@@ -128,8 +128,6 @@ impl Publisher<'_> {
             Some(Reply::Ignored(ignored)) if ignored.reason() == Refusal::StaleVersion => {
                 self.stale_base = Some(base);
             }
-            // The table was converted to compact routes first. Diff again when this node has applied that.
-            Some(Reply::Ignored(ignored)) if ignored.reason() == Refusal::Level => {}
             reply => {
                 tracing::warn!(shard = self.shard, ?reply, "the control group rejected a shard's routes");
                 tokio::time::sleep(self.retry).await;

@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use zwerm_control::NodeContext;
 use zwerm_raft::NodeId;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{MEMORY_BUDGETS, STORAGE_FAULTS};
 use zwerm_state_machine::records::MemoryState;
 
 /// How often a message that waits for memory is checked again, because the reserve may admit it.
@@ -179,10 +178,8 @@ impl SpaceLimit {
 /// Returns the shards that cannot form a majority without a full replica. `is_own_full` is newer than this node's
 /// replicated flag.
 fn full_shards(control: &Control, own: NodeId, is_own_full: bool) -> BTreeSet<u32> {
-    // Below this level the others do not report, and their volumes are assumed to be like this one.
-    let is_reported = control.level() >= STORAGE_FAULTS;
     let replica = |id: &NodeId| match control.node(*id) {
-        _ if *id == own || !is_reported => Replica { is_up: true, is_full: is_own_full },
+        _ if *id == own => Replica { is_up: true, is_full: is_own_full },
         node => {
             Replica { is_up: node.is_some_and(|node| node.up), is_full: node.is_some_and(|node| node.full) }
         }
@@ -195,9 +192,8 @@ fn full_shards(control: &Control, own: NodeId, is_own_full: bool) -> BTreeSet<u3
 /// Returns the shards of which any running replica is out of memory. A majority does not decide here, because the other replicas
 /// would have to apply what it accepts, and be killed.
 fn memory_full_shards(control: &Control, own: NodeId, own_state: MemoryState) -> BTreeMap<u32, MemoryState> {
-    let is_reported = control.level() >= MEMORY_BUDGETS;
     let state = |id: &NodeId| match control.node(*id) {
-        _ if *id == own || !is_reported => Some(own_state),
+        _ if *id == own => Some(own_state),
         node => node.filter(|node| node.up).map(|node| node.memory()),
     };
     let fullest = control.placement().iter().filter_map(|placement| {

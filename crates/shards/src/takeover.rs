@@ -8,7 +8,7 @@
 //!
 //! # The older connection's input takes effect first
 //!
-//! From feature level 3 on, a claim yields to a connection that the shard has on record. That connection is closed
+//! A claim yields to a connection that the shard has on record. That connection is closed
 //! first, processes the input that it has received, and reports how it ended. A DISCONNECT in flight therefore counts,
 //! and a will is published before the new connection sends anything (P9). The older connection may still be waiting for
 //! the reply to its own claim (`pending_claims.rs`).
@@ -64,7 +64,6 @@ use zwerm_peers::proto::{KickReply, KickRequest, kick_reply::Outcome};
 use zwerm_raft::NodeId;
 use zwerm_runtime::{Backoff, Tasks};
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::level::ORDERED_TAKEOVER;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{Claim, Claimed, ControlReply, DeferKick, DeferredKick};
@@ -255,11 +254,9 @@ impl Takeovers {
             let was_connected = claimed.previous.as_ref().is_some_and(|previous| previous.connected);
             Ok(TakeoverResult { claimed, waited_for_previous: ended != 0 || was_connected, claim_guard })
         };
-        let wait_for_previous = shards.level() >= ORDERED_TAKEOVER;
-        claim.wait_for_previous = wait_for_previous;
+        claim.wait_for_previous = true;
         for pause in WILL_PAUSES_MS {
             let (claimed, claim_guard) = self.send_claim(shards, claim).await?;
-            debug_assert!(wait_for_previous || !claimed.waits, "only a claim that yields is told to wait");
             if !claimed.waits {
                 return finish((claimed, claim_guard), claim.ended);
             }

@@ -172,17 +172,6 @@ async fn check_backup(cluster: &Cluster, role: &Value) -> Result<()> {
     restored.finish().await
 }
 
-#[tokio::test]
-async fn role_settings_need_feature_level_5() -> Result<()> {
-    let cluster = Cluster::start_with(1, &["cluster.max_level=4"]).await?;
-    fails(&cluster, "role set tenant --max-connections 1", "limits or a mount point yet").await?;
-    let file = cluster.node(1).data_dir().with_file_name("policy.toml");
-    fs::write(&file, "version = 1\nrole.tenant.mount_point = 't/'")?;
-    fails(&cluster, &format!("policy apply {} --dry-run", file.display()), "level 5").await?;
-    run(&cluster, "role allow tenant all t/#", 0).await?;
-    cluster.finish().await
-}
-
 /// Answers one request as an authorization service: status 204 allows, and 200 denies.
 async fn respond(mut stream: TcpStream, status: &AtomicU16) -> Result<()> {
     while stream.read_u8().await? != b'}' {}

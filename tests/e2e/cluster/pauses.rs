@@ -38,12 +38,10 @@ impl Scenario {
         let cluster = Cluster::start_with(3, &[failure_timeout, "cluster.shards=4"]).await?;
         let find_follower = |status: &Value| (1..=3).find(|number| row(status, *number)["role"] == "voter");
         let is_formed = |status: &Value| {
-            status["levels"]["cluster"] == status["levels"]["newest"]
-                && (1..=3).any(|number| row(status, number)["role"] == "leader")
+            (1..=3).any(|number| row(status, number)["role"] == "leader")
                 && (1..=3).filter(|number| row(status, *number)["role"] == "voter").count() == 2
         };
-        let status =
-            cluster.node(1).wait_for_status("three voters at the newest level", DEADLINE, is_formed).await?;
+        let status = cluster.node(1).wait_for_status("three voters", DEADLINE, is_formed).await?;
         let follower = find_follower(&status).context("the control group has no follower")?;
         Ok(Self { cluster, follower, other: follower % 3 + 1 })
     }

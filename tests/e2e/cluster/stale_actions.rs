@@ -32,10 +32,6 @@ const FENCE: &str = "fence";
 #[ignore = "slow: ./tests/run --full"]
 async fn abandoned_attempts_and_late_wills_do_not_act_after_their_successors() -> Result<()> {
     let mut cluster = Cluster::start_with(3, &["cluster.failure_timeout=3600", "cluster.shards=6"]).await?;
-    for node in cluster.nodes() {
-        let is_newest = |status: &Value| status["levels"]["cluster"] == status["levels"]["newest"];
-        node.wait_for_status("the newest feature level", DEADLINE, is_newest).await?;
-    }
     check_qos_2_is_not_replayed(&mut cluster).await.context("an abandoned QoS 2 message")?;
     check_session_is_not_deleted(&mut cluster).await.context("an abandoned clean start")?;
     check_last_attempt_is_served(&mut cluster).await.context("a message that was sent during a pause")?;

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use futures::future::join_all;
 use tokio::process::Command;
 use zwerm_harness::ctl::ctl_json;
-use zwerm_harness::raw::{Connect, Connection, try_connect};
+use zwerm_harness::raw::{Connect, Connection};
 use zwerm_harness::{
     Client, Cluster, DEADLINE, Options, QoS, Version, mosquitto_pub, until_ok, zwerm_binary,
 };
@@ -83,12 +83,5 @@ async fn a_session_under_the_mount_point_of_a_listener_survives_its_node() -> Re
     mosquitto_pub(cluster.mqtt(1), "5", "speed", 2, &["10".into()], &[]).await?;
     let message = pump.next().await?;
     ensure!(pump.session_present() && message.topic == "speed", "{message:?}");
-    cluster.finish().await
-}
-
-#[tokio::test]
-async fn a_listener_with_a_mount_point_admits_nobody_below_feature_level_5() -> Result<()> {
-    let cluster = Cluster::start_with(1, &["cluster.max_level=4", "listener.mount_point=site/"]).await?;
-    ensure!(try_connect(cluster.mqtt(1), &Connect::new(Version::V5, "pump")).await? == 0x88);
     cluster.finish().await
 }

@@ -242,17 +242,6 @@ async fn a_single_node_full_of_unbatched_tiny_messages_keeps_running() -> Result
 }
 
 #[tokio::test]
-async fn a_cluster_below_feature_level_4_keeps_running_when_full() -> Result<()> {
-    let Some((cluster, volumes)) = start(3, &["cluster.max_level=3"]).await? else { return skip(NO_VOLUMES) };
-    go_offline(&cluster, "away").await?;
-    fill(&cluster, &volumes, &["away"], 60_000, 100).await?;
-    expect_only_stored_data_to_be_rejected(&cluster).await?;
-    ensure!(zwerm(&cluster, &["ctl", "client", "delete", "away"]).await?.0 == Some(0));
-    wait_until_writable(&cluster).await?;
-    cluster.finish().await
-}
-
-#[tokio::test]
 async fn deleting_a_client_frees_its_share_of_interleaved_queues() -> Result<()> {
     delete_one_of_two_queues(60_000).await
 }

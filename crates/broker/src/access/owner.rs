@@ -44,8 +44,7 @@ pub(crate) async fn release_client_ids(cluster: &Cluster, tasks: &Tasks, users: 
         if let Err(error) = cluster.shards.disown(&users).await {
             tracing::warn!(
                 %error,
-                "failed to release the client IDs of deleted users (requires feature level 4); delete their sessions \
-                 to release them"
+                "failed to release the client IDs of deleted users; delete their sessions to release them"
             );
         }
         drop(done);

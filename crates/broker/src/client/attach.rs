@@ -15,7 +15,6 @@ use tokio::time::Duration;
 use tokio_util::sync::CancellationToken;
 use zwerm_access::{ClientAcl, ClientKind};
 use zwerm_cluster::ack::Notifier;
-use zwerm_cluster::level::ACCESS;
 use zwerm_cluster::{ShardError, TakeoverResult};
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::CONNECTOR_PREFIX;
@@ -373,14 +372,10 @@ impl Claims {
 
     /// Returns the user to record as the owner of the client ID.
     fn owner(&self, permissions: &ClientPermissions) -> ClaimOwner {
-        let control = &self.context.cluster.control;
-        if control.level() < ACCESS {
-            return ClaimOwner::default();
-        }
         let Identity { user, proof, .. } = permissions.identity();
         // An unverified name confers no ownership: any client can send it, and it may differ on each connection.
         let user = user.as_deref().filter(|_| *proof != Proof::None);
-        claim_owner(user, control.access().policy.settings)
+        claim_owner(user, self.context.cluster.control.access().policy.settings)
     }
 
     fn will_record(&self, will: &Will, permissions: &ClientPermissions) -> records::Will {
@@ -422,7 +417,7 @@ impl Claims {
             arrived_ms,
             uncertainty_ms,
             window: window.map_or(0, |window| window.unfinished().into()),
-            qos2_window: window.filter(|_| arrived_ms > 0).map_or(0, |window| window.qos2.into()),
+            qos2_window: window.map_or(0, |window| window.qos2.into()),
             queue: may_be_durable.then(|| self.queue_limit(permissions)),
             user: owner.user,
             ignore_owner: owner.ignore_owner,

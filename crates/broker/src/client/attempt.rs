@@ -4,7 +4,6 @@
 //! `docs/internals/connection-order.md` describes the whole mechanism. Start at [`Attempt::arrival`].
 
 use tokio::time::{Duration, Instant};
-use zwerm_cluster::level::DATED_CLAIMS;
 use zwerm_state_machine::limits::{CLAIM_TOLERANCE_MS, LATE_CLAIM_MS};
 
 use super::context::ClientContext;
@@ -41,9 +40,9 @@ pub struct Attempt {
 }
 
 /// When a CONNECT arrived, as in the fields of a claim.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Arrival {
-    /// The cluster time from which it counts as having arrived, or 0 if the claim has no time.
+    /// The cluster time from which it counts as having arrived.
     pub(super) arrived_ms: u64,
     /// How much later it may have arrived. If the claim is accepted, later ones are compared with the sum.
     pub(super) uncertainty_ms: u32,
@@ -55,12 +54,9 @@ impl Attempt {
         Self { read_at: Instant::now(), is_closed: false, window: None }
     }
 
-    /// Returns the cluster time at which the CONNECT arrived, or zeros below feature level 6. The caller must have seen a
-    /// valid lease, because the clock is set with each grant.
+    /// Returns the cluster time at which the CONNECT arrived. The caller must have seen a valid lease, because the clock
+    /// is set with each grant.
     pub(super) fn arrival(&self, context: &ClientContext) -> Arrival {
-        if context.cluster.control.level() < DATED_CLAIMS {
-            return Arrival::default();
-        }
         let now = Instant::now();
         let earliest = self.arrived_at(&context.interruptions, now);
         debug_assert!(earliest <= self.read_at, "an estimate may make a CONNECT older, but never newer");

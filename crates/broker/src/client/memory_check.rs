@@ -1,7 +1,6 @@
 //! Decides whether the state that a CONNECT adds fits into memory. Start at [`restrict_claim`].
 
 use zwerm_access::ClientKind;
-use zwerm_cluster::level::{MEMORY_BUDGETS, RESUME_ONLY};
 use zwerm_runtime::MemoryShare;
 use zwerm_state_machine::message::{self, content_size};
 use zwerm_state_machine::records::{Claim, Message};
@@ -38,14 +37,7 @@ pub(super) fn restrict_claim(
         return Err(AttachError::MemoryFull);
     }
     let is_shard_full = claim.expiry_s > 0 && full_shard_of(context, &claim.client_id).is_some();
-    if !is_shard_full && waiting <= max_waiting / 2 {
-        return Ok(());
-    }
-    match cluster.control.level() {
-        MEMORY_BUDGETS.. => claim.requires_session = true,
-        RESUME_ONLY.. if !claim.clean_start => claim.continues = true,
-        _ => return Err(AttachError::MemoryFull),
-    }
+    claim.requires_session = is_shard_full || waiting > max_waiting / 2;
     Ok(())
 }
 

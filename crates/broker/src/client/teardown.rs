@@ -23,7 +23,7 @@ pub struct Detach {
     pub fire_will: bool,
     /// The session expiry interval in seconds, if the DISCONNECT changed it.
     pub session_expiry: Option<u32>,
-    /// A payload that replaces the will's own. A cluster with older nodes still publishes the original.
+    /// A payload that replaces the will's own.
     pub will_payload: Option<Bytes>,
     /// The reason in its presence event.
     pub reason: DisconnectReason,

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::time::{Instant, timeout};
 use zwerm_access::{ClientKind, MountError, RoleLimits, RuleSource, strip_delay_prefix};
-use zwerm_cluster::level::ROLE_SETTINGS;
 use zwerm_wire::{Connect, Protocol, Will};
 
 use super::context::ClientContext;
@@ -36,15 +35,13 @@ pub(super) fn permissions_of(
     if !has_settings || identity.is_internal || kind == ClientKind::Connector {
         return Ok(ClientPermissions::new(client_id, identity));
     }
-    let control = &context.cluster.control;
-    let access = control.access();
+    let access = context.cluster.control.access();
     let limits = access.policy.limits_of(&identity.client(&client_id));
     let client_id = match identity.mounted_id(&client_id, &access.policy) {
         Ok(None) => client_id,
         Ok(Some(_)) | Err(MountError::UnsafeValue) if kind.is_socket() => {
             return Err(count(context, MountError::SocketIo.into()));
         }
-        Ok(Some(_)) if control.level() < ROLE_SETTINGS => return Err(AttachError::MountUnsupported),
         Ok(Some(mounted)) => mounted.into(),
         Err(error) => return Err(count(context, error.into())),
     };

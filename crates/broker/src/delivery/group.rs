@@ -1,7 +1,7 @@
 //! The members of one shared subscription as a publisher sees them: on this node, on other nodes, and offline.
 //!
 //! Routes list the connected members by ID, so every node sees the same members and can make the same choice. Members that are
-//! only counted (below feature level 4, in very large groups, and briefly while routes change) get an ID from their location.
+//! only counted (in very large groups, and briefly while routes change) get an ID from their location.
 
 use std::sync::Arc;
 

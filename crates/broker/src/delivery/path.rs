@@ -15,8 +15,8 @@
 //! There is no switch back, because publishers choose the path, and nothing tells when the last message for the queue has
 //! been committed. The mailbox would also overtake the backlog. The next connection starts from rule 1 again.
 //!
-//! Rules 2 and 3 need feature level 7, and apply to MQTT clients. The shard mirrors rule 2 in
-//! `state-machine/src/enqueue.rs`, and `durable/merge.rs` orders the two paths. Start at [`DeliveryPath::choose`].
+//! Rules 2 and 3 apply only to MQTT clients. The shard mirrors rule 2 in `state-machine/src/enqueue.rs`, and
+//! `durable/merge.rs` orders the two paths. Start at [`DeliveryPath::choose`].
 
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::Subscription;
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_feature_level_a_filter_is_neither_kept_nor_covers_others() {
+    fn a_path_that_is_not_sticky_is_neither_kept_nor_covers_others() {
         let old = DeliveryPath::choose(&filter("t"), Qos1And2, None, false).confirmed();
         assert_eq!((old.covered(false), old.covered(true)), (Nothing, Qos1And2));
         let new = DeliveryPath::choose(&filter("t"), Nothing, Some(old), false);

@@ -276,7 +276,7 @@ impl Message {
     }
 
     /// Marks a retained message that takes the queue of a persistent session, while an older value of its topic may still be
-    /// on its way to the mailbox. Requires feature level 7.
+    /// on its way to the mailbox.
     pub(crate) fn following_mailbox(self: Arc<Self>) -> Arc<Self> {
         self.reshared_with(|extras| extras.follows_mailbox = true)
     }

@@ -2,7 +2,6 @@
 
 use bytestring::ByteString;
 use zwerm_cluster::Cluster;
-use zwerm_cluster::level::MESSAGE_USER;
 
 /// A longer user name is not recorded, because a client could otherwise inflate each of its messages by 64 KiB.
 const MAX_USER_BYTES: usize = 256;
@@ -18,8 +17,7 @@ pub(crate) struct Stamp<'a> {
 impl<'a> Stamp<'a> {
     /// Creates the stamp for a message that this user publishes now.
     pub(crate) fn new(cluster: &Cluster, user: Option<&'a ByteString>) -> Self {
-        let user =
-            user.filter(|user| user.len() <= MAX_USER_BYTES && cluster.control.level() >= MESSAGE_USER);
+        let user = user.filter(|user| user.len() <= MAX_USER_BYTES);
         Self { now_ms: cluster.now_ms(), user: user.map_or("", |user| user) }
     }
 }

@@ -76,7 +76,7 @@ impl ShardPipeline {
     }
 
     fn admit(&mut self, out: OutboxMessage, cluster: &Cluster, local: &LocalSessions) {
-        let route = RoutePin::of(&out, cluster);
+        let route = RoutePin::of(&out);
         let OutboxMessage { message, target, origin, picks, sole_sender, horizon, published, .. } = out;
         let message = match Message::from_record(&message, cluster.now_ms(), Instant::now())
             .map(|parsed| parsed.with_provenance(&message))

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use zwerm_cluster::ack::{AckWaiter, Notifier};
-use zwerm_cluster::level::PINNED_ROUTES;
 use zwerm_cluster::{Cluster, OutboxMessage, ShardError};
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::{PickedNode, PinRoute, PinnedRoute};
@@ -33,10 +32,9 @@ pub(super) enum RoutePin {
 
 impl RoutePin {
     /// Returns `None` for an entry that each leader routes by its own route table.
-    pub(super) fn of(entry: &OutboxMessage, cluster: &Cluster) -> Option<Box<Self>> {
+    pub(super) fn of(entry: &OutboxMessage) -> Option<Box<Self>> {
         inject_bug!(PinRoute, return None);
-        let is_required = entry.has_author && cluster.control.level() >= PINNED_ROUTES;
-        entry.route.clone().map(Self::Inherited).or(is_required.then_some(Self::Missing)).map(Box::new)
+        entry.route.clone().map(Self::Inherited).or(entry.has_author.then_some(Self::Missing)).map(Box::new)
     }
 
     /// Submits the route to these targets to the message's shard, unless its proposal queue is full.

@@ -12,7 +12,6 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use smallvec::SmallVec;
 use tokio::sync::Semaphore;
-use zwerm_cluster::level::{KEPT_FILTERS, QUEUED_QOS0};
 use zwerm_cluster::{Cluster, Routed};
 use zwerm_routing::{Destination, Interest};
 use zwerm_runtime::Tasks;
@@ -125,14 +124,13 @@ impl Subscribing {
         // `$SYS` values describe the present and mostly reach only local clients, and sockets rely on implied routes.
         let queues_qos0 = self.wants_qos0_queued
             && !is_sys(filter.parts().filter)
-            && !self.mailbox.permissions().kind().is_socket()
-            && self.cluster.control.level() >= QUEUED_QOS0;
+            && !self.mailbox.permissions().kind().is_socket();
         let old = self.local.subscriptions.path_of(filter, self.key);
         DeliveryPath::choose(filter, Scope::of(options.qos, queues_qos0), old, self.has_sticky_paths())
     }
 
     pub(super) fn has_sticky_paths(&self) -> bool {
-        self.mailbox.permissions().kind().is_mqtt() && self.cluster.control.level() >= KEPT_FILTERS
+        self.mailbox.permissions().kind().is_mqtt()
     }
 
     pub(super) fn subscriber(
@@ -246,7 +244,6 @@ impl Subscribing {
             .zip(&subscribed)
             .filter_map(|(request, done)| request.into_wanted_replay(!done.existed));
         let replays = self.retained.look_up(wanted.collect()).await;
-        // This comes as late as possible, because it cannot flush the lanes below feature level 7.
         self.finish_switch(switching).await;
         let replays: Vec<Replay> = replays
             .into_iter()

@@ -1,10 +1,7 @@
-//! Tests of compact routes and publishers' caches in a cluster: the conversion under load, and routes that change while
-//! a topic is cached.
-
-use std::cell::Cell;
+//! Tests of compact routes and publishers' caches in a cluster: routes that are added under load, and routes that change
+//! while a topic is cached.
 
 use zwerm_broker::{Broker, Config};
-use zwerm_cluster::level::COMPACT_ROUTES;
 use zwerm_routing::{Interest, RouteTable};
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
@@ -23,24 +20,18 @@ async fn send(publisher: &mut Client, topic: &str, payload: &str) {
     publisher.publish_accepted(publish(topic, payload, QoS::AtLeastOnce, 1)).await;
 }
 
-/// Lets devices join until `is_done`. Each one, and the first, must get a message that is sent after its SUBACK.
-async fn join_devices(
-    brokers: &[Broker; 2],
-    is_persistent: bool,
-    is_done: &Cell<bool>,
-) -> Vec<(Client, String)> {
+/// Lets devices join one by one. Each one, and the first, must get a message that is sent after its SUBACK.
+async fn join_devices(brokers: &[Broker; 2], is_persistent: bool) -> Vec<(Client, String)> {
     let kind = if is_persistent { "persistent" } else { "clean" };
     let mut publisher = Client::attach(&brokers[1], connect(kind)).await;
     let mut devices: Vec<(Client, String)> = Vec::new();
-    let mut is_last = false;
-    while !is_last {
-        is_last = is_done.get();
-        let id = format!("{kind}-{}", devices.len());
+    for number in 0..12 {
+        let id = format!("{kind}-{number}");
         let device =
             Client::attach(&brokers[0], if is_persistent { connect_durable(&id) } else { connect(&id) });
         let filter = format!("cmnd/{id}/#");
         devices.push((subscribed(device.await, &filter).await, filter));
-        for index in [0, devices.len() - 1] {
+        for index in [0, number] {
             let (device, filter) = &mut devices[index];
             device.taken.clear();
             send(&mut publisher, &filter.replace('#', "power"), &id).await;
@@ -58,35 +49,10 @@ fn has_text(table: &RouteTable) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_convert_while_devices_join_and_no_message_is_lost() {
-    let mut world = Brokers::new(3);
-    for (node, max_level) in [(1, None), (2, None), (3, Some(COMPACT_ROUTES - 1))] {
-        world.max_level = max_level;
-        world.start(node, Config::default()).await;
-    }
-    world.ready().await;
-    let incarnation = world.cluster(3).own.incarnation();
-    world.kill(3).await;
-    until("the old node is declared down", || !world.cluster(1).control.is_up(3, incarnation)).await;
-    world.ready().await;
+async fn routes_are_compact_and_no_message_is_lost_while_devices_join() {
+    let world = Brokers::formed(Config::default()).await;
     let brokers = [world.app(1).clone(), world.app(2).clone()];
-    let is_done = Cell::new(false);
-    let upgrade = async {
-        until("several devices have joined", || world.cluster(2).control.routes().len() >= 12).await;
-        assert!(world.cluster(2).control.routes().key().is_none());
-        world.max_level = None;
-        world.start(3, Config::default()).await;
-        until("the routes are compact", || {
-            (1..=3).all(|node| world.cluster(node).control.routes().key().is_some())
-        })
-        .await;
-        is_done.set(true);
-    };
-    let (clean, persistent, ()) = tokio::join!(
-        join_devices(&brokers, false, &is_done),
-        join_devices(&brokers, true, &is_done),
-        upgrade
-    );
+    let (clean, persistent) = tokio::join!(join_devices(&brokers, false), join_devices(&brokers, true));
 
     // A connected persistent session has a route to its shard, and one to its node for QoS 0.
     let routes = clean.len() + 2 * persistent.len();

@@ -59,23 +59,18 @@ async fn events_are_queued_for_an_offline_socket_without_a_shard_route() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replies_are_queued_in_order_and_need_a_route_only_below_level_4() {
-    for level in [3, 4] {
-        let mut world = Brokers::new(3);
-        world.max_level = Some(level);
-        world.form(&Config::default()).await;
-        let id = recoverable_socket(&[7; 32]);
-        let mut socket = listen(world.durable(1, &id).await, &id).await;
-        socket.subscribe(vec![sub_filter(&format!("$io/main/to/{id}/+/+"), QoS::AtLeastOnce)], 0).await;
-        let shard = Destination::Shard(world.cluster(2).shard_of(&id).unwrap());
-        assert_eq!(destinations(&world).contains(&shard), level == 3);
-        let mut publisher = world.client(2, "p").await;
-        emit(&mut publisher, &id, "event").await;
-        let answer = publish(&format!("$io/main/to/{id}/hello/7"), "answer", QoS::AtLeastOnce, 1);
-        assert_eq!(publisher.publish_accepted(answer).await, ReasonCode::Success);
-        assert_eq!(socket.payloads(2).await, ["event", "answer"]);
-        world.shutdown().await;
-    }
+async fn replies_are_queued_in_order_without_a_shard_route() {
+    let world = Brokers::formed(Config::default()).await;
+    let id = recoverable_socket(&[7; 32]);
+    let mut socket = listen(world.durable(1, &id).await, &id).await;
+    socket.subscribe(vec![sub_filter(&format!("$io/main/to/{id}/+/+"), QoS::AtLeastOnce)], 0).await;
+    assert_eq!(destinations(&world), [Destination::Node(1)]);
+    let mut publisher = world.client(2, "p").await;
+    emit(&mut publisher, &id, "event").await;
+    let answer = publish(&format!("$io/main/to/{id}/hello/7"), "answer", QoS::AtLeastOnce, 1);
+    assert_eq!(publisher.publish_accepted(answer).await, ReasonCode::Success);
+    assert_eq!(socket.payloads(2).await, ["event", "answer"]);
+    world.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,19 +80,5 @@ async fn event_for_an_unknown_socket_is_acknowledged() {
     for id in [transient_socket(1, 7), transient_socket(99, 7), recoverable_socket(&[7; 32])] {
         emit(&mut publisher, &id, "anybody?").await;
     }
-    world.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sockets_have_routes_at_an_older_feature_level() {
-    let mut world = Brokers::new(3);
-    world.max_level = Some(2);
-    world.form(&Config::default()).await;
-    let transient = transient_socket(1, 7);
-    let recoverable = recoverable_socket(&[7; 32]);
-    let _transient = listen(world.client(1, &transient).await, &transient).await;
-    let _recoverable = listen(world.durable(3, &recoverable).await, &recoverable).await;
-    let shard = world.cluster(2).shard_of(&recoverable).unwrap();
-    assert_eq!(destinations(&world), [Destination::Node(1), Destination::Node(3), Destination::Shard(shard)]);
     world.shutdown().await;
 }

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use zwerm_broker::{Config, Detach, Identity};
-use zwerm_cluster::level::ORDERED_TAKEOVER;
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
 use crate::client::{Brokers, Client, WithBrokers as _, connect, publish, sub_filter, will};
@@ -23,18 +21,6 @@ async fn new_connection_takes_over_on_any_node() {
     }
     assert_eq!(before.attachment.kicked(), None);
     assert_eq!((1..=3).map(|node| world.app(node).connections()).sum::<usize>(), 1);
-    world.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn abandoned_connect_that_wins_by_force_closes_the_previous_connection() {
-    let mut world = Brokers::new(3);
-    world.max_level = Some(ORDERED_TAKEOVER - 1);
-    world.form(&Config::default()).await;
-    let before = world.client(1, "c").await;
-    assert!(world.app(2).attach(&connect("c"), Identity::default()).now_or_never().is_none());
-    until("the connection is closed", || before.attachment.kicked() == Some(ReasonCode::SessionTakenOver))
-        .await;
     world.shutdown().await;
 }
 

@@ -9,8 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use zwerm_broker::{Config, QueueFull, SessionQueue};
-use zwerm_cluster::{LeaseConfig, RaftConfig, level};
-use zwerm_fixture::until;
+use zwerm_cluster::{LeaseConfig, RaftConfig};
 use zwerm_raft::DiskWork;
 use zwerm_wire::{Publish, QoS, ReasonCode};
 
@@ -37,7 +36,6 @@ async fn start(config: &Config) -> (Brokers, Arc<AtomicU64>) {
         ..config
     });
     world.form(config).await;
-    until("the newest feature level", || world.cluster(1).control.level() == level::NEWEST).await;
     sleep(Duration::from_secs(30)).await;
     (world, syncs)
 }

@@ -45,7 +45,7 @@ impl Hub {
         request: RelayRequest,
         data: Bytes,
     ) -> Option<CallResponse> {
-        let (_pieces, mut answers) = self.relays.as_ref()?.send_request(node, request, data).await.ok()??;
+        let (_pieces, mut answers) = self.relays.as_ref()?.send_request(node, request, data).await.ok()?;
         let RelayPiece { outcome, data: bytes, .. } = answers.next().await?;
         match RelayOutcome::try_from(outcome).ok()? {
             RelayOutcome::Unknown => None,
@@ -66,7 +66,7 @@ impl Hub {
     ) -> Option<MigratedSocket> {
         let request = RelayRequest { kind: Kind::Websocket.into(), connection, ..RelayRequest::default() };
         let (pieces, answers) =
-            self.relays.as_ref()?.send_request(node, request, early.freeze()).await.ok()??;
+            self.relays.as_ref()?.send_request(node, request, early.freeze()).await.ok()?;
         carry(link, pieces, answers).await
     }
 

@@ -15,7 +15,6 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use zwerm_access::ClientKind;
 use zwerm_broker::Broker;
-use zwerm_cluster::level::SOCKET_ORDER;
 use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{CommandProgress, NodeId, RelayRequest, Relays};
 
@@ -67,7 +66,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Returns when the command may be published. Below feature level 4, only the sockets of this node are watched.
+    /// Returns when the command may be published.
     pub(super) async fn begin(
         broker: &Broker,
         directory: &Arc<SocketDirectory>,
@@ -75,13 +74,10 @@ impl Confirmation {
         command: u64,
         wanted: SocketSelector,
     ) -> Self {
-        let includes_peers = relays.ctx.control.level() >= SOCKET_ORDER;
-        let others = if includes_peers { other_nodes(relays) } else { Vec::new() };
+        let others = other_nodes(relays);
         // A socket that is named by its ID is missing unless some node lists it.
-        let named = wanted
-            .rooms
-            .iter()
-            .filter(|room| includes_peers && wanted.except.is_empty() && ClientKind::of(room).is_socket());
+        let named =
+            wanted.rooms.iter().filter(|room| wanted.except.is_empty() && ClientKind::of(room).is_socket());
         let missing = named.cloned().collect();
         let request = RelayRequest { command, ..wanted.request(Kind::Command) };
         let own = relays.ctx.own.id;
@@ -170,7 +166,7 @@ fn remote_reports(
     let control = Arc::clone(&relays.ctx.control);
     let answers = async move {
         let response = relays.send_request(node, request, Bytes::new()).await;
-        stream::iter(response.ok().flatten()).flat_map(|(_, answers)| answers)
+        stream::iter(response.ok()).flat_map(|(_, answers)| answers)
     };
     let declared_down = async move {
         while control.state().node(node).is_some_and(|node| node.up) {

@@ -358,8 +358,7 @@ fn has_all_by_id(rooms: &[String], found: &[SocketEntry]) -> bool {
 async fn fetch_remote(relays: &Relays, node: NodeId, selector: &SocketSelector) -> Vec<SocketEntry> {
     let attempt = || async {
         let response = relays.send_request(node, selector.request(Kind::Sockets), Bytes::new()).await;
-        // Below the feature level for relays, only this node's sockets can be listed.
-        let Some((_pieces, mut answers)) = response.ok()? else { return Some(Vec::new()) };
+        let (_pieces, mut answers) = response.ok()?;
         answers.next().await.map(|piece| piece.sockets)
     };
     let answered = async {

@@ -92,8 +92,7 @@ fn proof_of(moved: &MovedSocket, logins: &LoginChain, peer: &Peer) -> Option<Pro
         MovedSocket { by_service: true, .. } => Proof::Service,
         MovedSocket { token: Some(_), .. } => Proof::Token,
         _ if peer.username().is_some_and(|name| **name == *moved.user) => Proof::Certificate,
-        // An older node does not send the fingerprint.
-        _ => logins.authenticator().current_password(&moved.user, &*logins.policy()?)?,
+        _ => return None,
     })
 }
 

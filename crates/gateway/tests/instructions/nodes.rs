@@ -20,7 +20,7 @@ use zwerm_transport::MemoryLink;
 /// The wall-clock time at which a node starts, in milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// How long a ready cluster may still move leaders and raise its feature level.
+/// How long a ready cluster may still move leaders.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// A running node.

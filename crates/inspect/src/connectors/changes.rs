@@ -31,10 +31,9 @@ pub(crate) fn control_error(error: &ConnectorsError) -> ControlError {
         | ConnectorsError::Incomplete { cause: QueueError::Unavailable, .. } => {
             ControlError::Unavailable(message)
         }
-        ConnectorsError::TooMany
-        | ConnectorsError::Target(_)
-        | ConnectorsError::Level(_)
-        | ConnectorsError::Incomplete { .. } => ControlError::Refused(message),
+        ConnectorsError::TooMany | ConnectorsError::Target(_) | ConnectorsError::Incomplete { .. } => {
+            ControlError::Refused(message)
+        }
     }
 }
 

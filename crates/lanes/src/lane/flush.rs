@@ -12,7 +12,7 @@ use crate::queue::{Entry, Provenance, Queued};
 use crate::record::{Body, Target};
 
 impl Lane {
-    /// Waits until the peer has received everything that is in the lane, or the lane is closed. Requires feature level 7.
+    /// Waits until the peer has received everything that is in the lane, or the lane is closed.
     /// Cancel safe.
     pub async fn flush(&self) {
         let notifier = Notifier::new();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use zwerm_access::{Ban, BanTarget, Policy};
 use zwerm_admin::ControlError;
-use zwerm_api_types::{BanRow, BanSubject, NewBan, PolicyChange};
+use zwerm_api_types::{BanRow, BanSubject, NewBan};
 
 /// How an asterisk is written in a banned name. A bare one is rejected: it looks like a wildcard, and treating it as one would let
 /// a client with the ID `*` have a script ban all clients.
@@ -41,16 +41,6 @@ pub(super) fn unban(mut policy: Policy, on: &BanSubject) -> Result<Policy, Contr
         Some(_) => Ok(policy),
         None => Err(ControlError::Refused(format!("there is no ban on {banned}"))),
     }
-}
-
-/// Returns whether a change bans a name that is stored in abbreviated form, which older nodes would not recognize.
-pub(super) fn is_abbreviated(change: &PolicyChange) -> bool {
-    let PolicyChange::AddBan(NewBan { on: BanSubject::ClientId(name) | BanSubject::User(name), .. }) = change
-    else {
-        return false;
-    };
-    let name = unescape(name);
-    BanTarget::stored_name(&name) != name
 }
 
 fn unescape(name: &str) -> Arc<str> {

@@ -29,8 +29,7 @@ use zwerm_api_types::{
     DenialLog, DenialRow, Difference, PolicyChange, PolicyPage, PolicyQuery, Roles, UserRow,
 };
 use zwerm_broker::{AclDenial, Broker};
-use zwerm_cluster::level::{ABBREVIATED_BANS, Level, ROLE_SETTINGS, TENANT_LIMIT};
-use zwerm_cluster::{AccessChanged, AccessError, ChangeAccess, LevelTooLow};
+use zwerm_cluster::{AccessChanged, AccessError, ChangeAccess};
 
 pub use bans::describe_expiry as ban_end;
 pub(crate) use last_user::keep_names_verified;
@@ -68,11 +67,6 @@ impl Access {
         // retried on another.
         let once = base != 0 || changes.iter().any(|change| matches!(change, PolicyChange::Apply(_)));
         let changes: Arc<[PolicyChange]> = self.hasher.replace_passwords(changes).await?.into();
-        if changes.iter().any(bans::is_abbreviated) {
-            LevelTooLow::check(&self.broker.node().control.state(), ABBREVIATED_BANS).map_err(|error| {
-                ControlError::Refused(format!("cannot ban a long or unprintable name yet: {error}"))
-            })?;
-        }
         for _ in 0..if once { 1 } else { MAX_ATTEMPTS } {
             let now = self.broker.node().control.access();
             if base != 0 && base != now.version {
@@ -81,25 +75,12 @@ impl Access {
             let old = Arc::clone(&now.policy);
             let wanted = Arc::clone(&changes);
             let now_ms = self.broker.node().now_ms();
-            let level = self.broker.node().control.level();
             let listeners = Arc::clone(&self.listeners);
             let planned = run_blocking(move || {
-                Plan::new(&old.without_expired_bans(now_ms), &wanted, now_ms, level, &listeners)
+                Plan::new(&old.without_expired_bans(now_ms), &wanted, now_ms, &listeners)
             })
             .await;
             let Plan { changed, warnings, changes } = planned?;
-            // A dry run is never proposed, but must fail where the change would.
-            let level_of = |change: &Change| match change {
-                Change::Role(_, Some(role)) if role.limits.max_tenant_connections.is_some() => {
-                    Some(TENANT_LIMIT)
-                }
-                Change::Role(_, Some(role)) if role.is_confining() => Some(ROLE_SETTINGS),
-                _ => None,
-            };
-            if let Some(needed) = changes.iter().filter_map(level_of).max().filter(|_| dry_run) {
-                LevelTooLow::check(&self.broker.node().control.state(), needed)
-                    .map_err(|error| to_control_error(&AccessError::RoleSettings(error)))?;
-            }
             if dry_run || changed.is_empty() {
                 return Ok(ChangeOutcome { version: now.version, changed, warnings });
             }
@@ -213,12 +194,11 @@ impl Plan {
         old: &Policy,
         changes: &[PolicyChange],
         now_ms: u64,
-        level: Level,
         listeners: &[String],
     ) -> Result<Self, ControlError> {
         let mut warnings = Vec::new();
         let mut new = plan::planned(old, changes, now_ms, &mut warnings)?;
-        let unverified = keep_names_verified(old, &mut new, level);
+        keep_names_verified(old, &mut new);
         let changes = old.changes_to(&new, true);
         // The state machine checks this too, but a dry run never reaches it.
         let allowed = old.with(changes.iter().cloned(), Origin::Api);
@@ -226,7 +206,6 @@ impl Plan {
         let changed = difference::differences(old, &changes);
         warnings.extend(difference::warnings(new.settings, &changes));
         warnings.extend(validate(old, &new, &changes, listeners).map_err(ControlError::Invalid)?);
-        warnings.extend(unverified);
         Ok(Self { changed, warnings, changes })
     }
 }

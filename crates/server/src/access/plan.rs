@@ -182,8 +182,8 @@ fn keep_credentials(old: &Policy, new: &mut Policy, document: &toml::Table) {
     }
 }
 
-/// Keeps the mount points and limits that a file omits, as the `policy show` of an older version does. Returns a warning
-/// for each.
+/// Keeps the mount points and limits that a file omits, because dropping them by accident would unconfine tenants.
+/// Returns a warning for each.
 fn keep_role_settings(old: &Policy, new: &mut Policy, document: &toml::Table) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, written) in definitions(document, "role") {

@@ -6,7 +6,6 @@ use serde_json::{Value, from_value, json};
 use zwerm_access::{File, Policy};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{AclTestRequest, AclTestResponse, PolicyChange, Verdict};
-use zwerm_cluster::level::{NEWEST, VERIFIED_NAMES};
 
 use super::{Plan, acl_test, policy, show};
 
@@ -41,8 +40,7 @@ fn sample_policy() -> Policy {
 /// Returns the policy after the changes, and their description.
 fn changed(old: &Policy, changes: Value) -> Result<(Policy, Vec<String>), ControlError> {
     let changes: Vec<PolicyChange> = from_value(changes).unwrap();
-    let Plan { changed, warnings, changes } =
-        Plan::new(old, &changes, NOW_MS, NEWEST, &["inner".to_owned()])?;
+    let Plan { changed, warnings, changes } = Plan::new(old, &changes, NOW_MS, &["inner".to_owned()])?;
     let lines = changed.iter().flat_map(|difference| {
         let head = format!("{}: {:?}", difference.subject(), difference.is);
         std::iter::once(head).chain(difference.details.clone())
@@ -90,23 +88,15 @@ fn users_are_added_changed_and_removed() {
 }
 
 #[test]
-fn deleting_the_last_user_keeps_names_verified_or_warns() {
+fn deleting_the_last_user_keeps_names_verified() {
     let remove = json!([{ "remove_user": { "name": "anna" } }, { "remove_user": { "name": "ben" } }]);
-    let (new, descriptions) = changed(&sample_policy(), remove.clone()).unwrap();
+    let (new, descriptions) = changed(&sample_policy(), remove).unwrap();
     assert!(
         !new.admits_unverified_names() && descriptions[1] == "unverified_names = refuse",
         "{descriptions:?}"
     );
     let shown = policy(&show::rights(&new, 7)).unwrap();
     assert!(shown.to_toml().contains("unverified_names = \"refuse\""));
-
-    let remove: Vec<PolicyChange> = from_value(remove).unwrap();
-    let plan = Plan::new(&sample_policy(), &remove, NOW_MS, VERIFIED_NAMES - 1, &[]).unwrap();
-    assert!(
-        plan.changes.len() == 2 && plan.warnings[0].contains("admit any user name"),
-        "{:?}",
-        plan.warnings
-    );
 }
 
 #[test]

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use zwerm_api_types::SpaceState;
 use zwerm_cluster::Cluster;
-use zwerm_cluster::level::STORAGE_FAULTS;
 use zwerm_config::{Config, StorageConfig, WhenFull};
 use zwerm_store::{Ballast, Stores};
 
@@ -216,7 +215,6 @@ impl MonitorState {
 
     fn can_trim(&self) -> bool {
         self.config.when_full == WhenFull::TrimLargestQueues
-            && self.cluster.control.level() >= STORAGE_FAULTS
             && self.cluster.replicas.all().values().any(|view| view.state().queued_messages() > 0)
     }
 

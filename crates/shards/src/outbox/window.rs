@@ -11,6 +11,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use zwerm_lanes::SoleSenderProof;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::{OutboxProgress, OutboxPublished, shard_command::Command};
 
 /// The maximum number of unconfirmed entries, which may sit in lanes and in the mailboxes of slow clients.
@@ -109,21 +110,16 @@ impl Window {
 
     /// Returns when the unconfirmed entries should be passed, if they hold back another.
     pub(super) fn pass_at(&self) -> Option<Instant> {
+        inject_bug!(PassStalledOutbox, return None);
         self.blocked.filter(|next| next - 1 > self.passed)?;
         self.unconfirmed.first_key_value().map(|(_, oldest)| oldest.since + STALL_TIMEOUT)
     }
 
-    /// Returns the command that reports what is new, if anything is, and the proofs of the entries that it removes. Unless
-    /// `may_pass` is true, it removes only the entries before the first unconfirmed one.
-    pub(super) fn take_progress(
-        &mut self,
-        may_pass: bool,
-        now: Instant,
-    ) -> Option<(Command, Vec<SoleSenderProof>)> {
+    /// Returns the command that reports what is new, if anything is, and the proofs of the entries that it removes.
+    pub(super) fn take_progress(&mut self, now: Instant) -> Option<(Command, Vec<SoleSenderProof>)> {
         let upto = self.unconfirmed.first_key_value().map_or(self.sent, |(first, _)| first - 1);
-        let kept = if may_pass { BTreeMap::new() } else { self.confirmed.split_off(&(upto + 1)) };
-        let reported = std::mem::replace(&mut self.confirmed, kept);
-        let is_stalled = may_pass && self.pass_at().is_some_and(|at| at <= now);
+        let reported = std::mem::take(&mut self.confirmed);
+        let is_stalled = self.pass_at().is_some_and(|at| at <= now);
         let passed = self.blocked.filter(|_| is_stalled).map_or(0, |next| next - 1);
         if reported.is_empty() && passed == 0 {
             return None;
@@ -150,21 +146,19 @@ mod tests {
         (window, confirm)
     }
 
-    fn progress(window: &mut Window, may_pass: bool, now: Instant) -> Option<Command> {
+    fn progress(window: &mut Window, now: Instant) -> Option<Command> {
         assert!(window.collect_ready());
-        window.take_progress(may_pass, now).map(|(command, _)| command)
+        window.take_progress(now).map(|(command, _)| command)
     }
 
     #[tokio::test]
-    async fn an_older_cluster_removes_only_the_confirmed_prefix() {
+    async fn a_confirmed_prefix_is_removed_as_a_whole() {
         let now = Instant::now();
         let (mut window, mut confirm) = window_of_three(now);
-        window.set_blocked(Some(7));
         confirm.remove(1).send(()).unwrap();
-        assert_eq!(progress(&mut window, false, now + STALL_TIMEOUT), None);
         confirm.remove(0).send(()).unwrap();
         let expected = Command::OutboxPublished(OutboxPublished { upto: 5 });
-        assert_eq!(progress(&mut window, false, now), Some(expected));
+        assert_eq!(progress(&mut window, now), Some(expected));
     }
 
     #[tokio::test]
@@ -173,8 +167,8 @@ mod tests {
         let (mut window, mut confirm) = window_of_three(now);
         confirm.remove(1).send(()).unwrap();
         let expected = Command::OutboxProgress(OutboxProgress { upto: 3, published: vec![5], passed: 0 });
-        assert_eq!(progress(&mut window, true, now), Some(expected));
-        assert_eq!(progress(&mut window, true, now), None, "it is reported once");
+        assert_eq!(progress(&mut window, now), Some(expected));
+        assert_eq!(progress(&mut window, now), None, "it is reported once");
     }
 
     #[tokio::test]
@@ -182,12 +176,12 @@ mod tests {
         let now = Instant::now();
         let stalled = now + STALL_TIMEOUT;
         let (mut window, _confirm) = window_of_three(now);
-        assert_eq!(progress(&mut window, true, stalled), None, "nothing waits");
+        assert_eq!(progress(&mut window, stalled), None, "nothing waits");
         window.set_blocked(Some(7));
-        assert_eq!(progress(&mut window, true, now), None, "they may still be confirmed");
+        assert_eq!(progress(&mut window, now), None, "they may still be confirmed");
         let expected = Command::OutboxProgress(OutboxProgress { upto: 3, published: Vec::new(), passed: 6 });
-        assert_eq!(progress(&mut window, true, stalled), Some(expected));
-        assert_eq!(progress(&mut window, true, stalled), None);
+        assert_eq!(progress(&mut window, stalled), Some(expected));
+        assert_eq!(progress(&mut window, stalled), None);
     }
 
     #[tokio::test]

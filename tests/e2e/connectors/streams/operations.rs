@@ -7,27 +7,6 @@ use zwerm_harness::ctl::ctl_json;
 use zwerm_harness::{DEADLINE, QoS, until_ok};
 
 use super::{define, expect_listed, expect_refusal, go_offline, messages, publish, run, start};
-use crate::connectors::harness::ConnectorCluster;
-
-/// Feature level: the type needs level 6.
-#[tokio::test]
-async fn a_stream_needs_feature_level_6() -> Result<()> {
-    let mut nodes = ConnectorCluster::start_with(1, &["cluster.shards=2", "cluster.max_level=5"]).await?;
-    // This also waits until the cluster has reached its level.
-    nodes.apply("[[connector]]\nname = 'copy'\ntype = 'republish'\nfrom = ['a']\ntopic = 'b'").await?;
-    let add = "connector add-stream orders orders/#";
-    run(&nodes, add, 1, &["feature level 6 is required", "at level 5", "node-1"]).await?;
-    expect_refusal(&nodes, ("GET", "/connectors/orders", ""), 404, "").await?;
-
-    let node = nodes.cluster.node_mut(1);
-    node.terminate(DEADLINE).await?;
-    node.set_settings(&[]);
-    nodes.restart(1).await?;
-    until_ok("level 6", DEADLINE, async || run(&nodes, add, 0, &["new stream"]).await).await?;
-    publish(&nodes, "orders/1", 1..=3).await?;
-    expect_listed(&nodes, "orders", "", 1..=3).await?;
-    nodes.finish().await
-}
 
 /// Publishers (P1, P15): `apply` warns about `#`. What would consume the history is refused.
 #[tokio::test]

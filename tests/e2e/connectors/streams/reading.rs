@@ -28,10 +28,8 @@ pub(super) async fn run(cluster: &Cluster, arguments: &str) -> Result<()> {
     expect_ctl(cluster, arguments, true, "").await
 }
 
-/// Runs `zwerm ctl connector add-stream`, once the cluster has reached the feature level that it needs.
+/// Runs `zwerm ctl connector add-stream`.
 pub(super) async fn add_stream(cluster: &Cluster, arguments: &str) -> Result<()> {
-    let is_newest = |status: &Value| status["levels"]["cluster"] == status["levels"]["newest"];
-    cluster.node(1).wait_for_status("the newest feature level", DEADLINE, is_newest).await?;
     run(cluster, &format!("connector add-stream {arguments}")).await
 }
 

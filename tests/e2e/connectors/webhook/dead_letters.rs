@@ -146,17 +146,6 @@ async fn more_rejected_messages_than_a_worker_holds_do_not_block_the_rest() -> R
 }
 
 #[tokio::test]
-async fn below_the_feature_level_a_rejected_message_stays_queued() -> Result<()> {
-    let nodes = ConnectorCluster::start_with(1, &["cluster.max_level=4"]).await?;
-    let (receiver, _) = pipeline(&nodes, "hook", "").await?;
-    publish(&nodes, &["poison", "good"]).await?;
-    nodes.wait_for("hook", "the error", |row| json!(row.workers).to_string().contains("level 5")).await?;
-    wait_for_counts(&nodes, 1, 0).await?;
-    assert_eq!(receiver.accepted().len(), 1);
-    nodes.finish().await
-}
-
-#[tokio::test]
 async fn an_explicit_skip_keeps_no_dead_letter_and_every_drop_is_shown() -> Result<()> {
     let nodes =
         ConnectorCluster::start_with(1, &["cluster.shards=2", "mqtt.session_queue_messages=3"]).await?;

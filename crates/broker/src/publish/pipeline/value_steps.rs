@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use tokio::time::Duration;
 use zwerm_cluster::ack::AckWaiter;
-use zwerm_cluster::level::FLUSHED_LANES;
 use zwerm_routing::stable_id;
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::QoS;
@@ -35,7 +34,7 @@ impl<T> Pipeline<T> {
     pub(super) fn order_value(&mut self, message: Arc<Message>, stored: &AckWaiter) -> Arc<Message> {
         let is_queued = message.qos() != QoS::AtMostOnce;
         let message = message.with_version(stored.version(), stored.changes_path() && !is_queued);
-        if !(stored.changes_path() && is_queued) || self.cluster.control.level() < FLUSHED_LANES {
+        if !(stored.changes_path() && is_queued) {
             return message;
         }
         self.flush_batches();
