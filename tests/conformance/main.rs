@@ -3,7 +3,7 @@
 //! Each case (`case.rs`) names its statements, sends literal bytes (`packet.rs`, `client.rs`) and decodes the responses
 //! strictly (`response.rs`). All cases run against one node, and again with their clients spread over three nodes.
 //! Cases that depend on configuration run against separately configured nodes. `statements.rs` fails if a statement is
-//! not covered. CONTRIBUTING.md explains how to add a case.
+//! not covered. tests/README.md explains how to add a case.
 
 mod case;
 mod client;

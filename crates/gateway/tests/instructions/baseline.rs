@@ -96,7 +96,7 @@ impl Counts {
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "# Per delivered message: {}.", COLUMNS.join(", "))?;
-        writeln!(f, "# CONTRIBUTING.md explains how to update this file.")?;
+        writeln!(f, "# tests/README.md explains how to update this file.")?;
         writeln!(f, "build\t{}", self.build)?;
         for (name, [instructions, allocations, polls, timers]) in &self.paths {
             writeln!(f, "{name}\t{instructions:.0}\t{allocations:.2}\t{polls:.2}\t{timers:.2}")?;

@@ -3,7 +3,7 @@
 //!
 //! The test runs this binary again under callgrind. There, `workloads` drives whole nodes on one thread, with in-memory
 //! links and a paused clock, so the counts depend neither on the load of the machine nor on its speed. `callgrind`
-//! reads the counts, and `baseline` compares them. CONTRIBUTING.md explains how to update the baseline.
+//! reads the counts, and `baseline` compares them. tests/README.md explains how to update the baseline.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::expect_used, reason = "tests")]
 
 mod baseline;
