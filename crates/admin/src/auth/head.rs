@@ -101,18 +101,6 @@ impl Head {
         !self.peer.has_tls && self.headers.contains_key(header::HOST) && !self.host().is_some_and(is_fixed)
     }
 
-    /// Returns whether a request that [may be rebound](Self::may_be_rebound) shows that a program sent it, and not a page.
-    ///
-    /// A browser always sends `Accept-Encoding` and `Accept-Language`, and a page cannot remove them. Nor can it add
-    /// `Sec-Fetch-Mode`, which Node.js sends. A sender that omits only the language must also name itself, or use a host
-    /// name that no public site can have.
-    pub(crate) fn is_from_program(&self) -> bool {
-        let has = |name: &str| self.headers.contains_key(name);
-        let is_unqualified = self.host().is_some_and(|host| !host.contains('.'));
-        let is_recognizable = has("user-agent") || !has("accept-encoding") || is_unqualified;
-        has("sec-fetch-mode") || (!has("accept-language") && is_recognizable)
-    }
-
     /// Checks for the header that a page of another origin can send only with a CORS permission, which zwerm never gives.
     pub(crate) fn check_csrf_header(&self) -> Result<(), Denied> {
         let is_set = self.headers.get("x-zwerm").is_some_and(|value| value == "1");

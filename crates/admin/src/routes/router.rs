@@ -115,7 +115,8 @@ async fn authorize(route: &Route, call: &mut Call) -> Result<(), Denied> {
     match identity.proof {
         Proof::LocalPage if route.access != Access::View => return Err(Denied::Browser),
         Proof::Session | Proof::IdToken if route.method != "GET" => call.head.check_csrf_header()?,
-        _ if identity.is_local_program() && route.checks_host(&call.head) && call.head.may_be_rebound() => {
+        // A browser identifies itself in all requests other than GET.
+        _ if identity.is_local_program() && route.method == "GET" && call.head.may_be_rebound() => {
             return Err(Denied::HostName);
         }
         _ => {}

@@ -12,7 +12,6 @@ use super::{
     tokens, trace,
 };
 use crate::actions::Class;
-use crate::auth::Head;
 
 /// The authorization that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,13 +71,6 @@ impl Route {
 
     pub(super) fn publishes(&self) -> bool {
         self.path == "/api/v1/publish"
-    }
-
-    /// Returns whether a local caller must address the node as `localhost` or by an IP address. Only GET requests
-    /// need that, because a browser identifies itself in all others. The routes of 0.2.0 accept any name from a program.
-    pub(super) fn checks_host(&self, head: &Head) -> bool {
-        const RELEASED: [&str; 3] = ["/api/v1/access", "/api/v1/access/audit", "/api/v1/access/refusals"];
-        self.method == "GET" && !(RELEASED.contains(&self.path) && head.is_from_program())
     }
 }
 

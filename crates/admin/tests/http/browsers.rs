@@ -53,22 +53,20 @@ async fn dns_rebinding_reaches_no_protected_route() {
             let reply = sample.send(&node, &[rebound, ("origin", "http://rebound.example:8080")]).await;
             reply.assert_error(403, "browser request denied");
         } else {
-            let page =
-                [rebound, ("user-agent", "curl"), ("accept-encoding", "gzip"), ("accept-language", "")];
-            sample.send(&node, &page).await.assert_error(403, "DNS rebinding");
+            // Neither the presence nor the absence of a header makes a request count as that of a program.
+            for headers in [
+                &[rebound, ("user-agent", "curl"), ("accept-encoding", "gzip"), ("accept-language", "")][..],
+                &[rebound, ("user-agent", "curl"), ("accept-encoding", "gzip")],
+                &[rebound, ("sec-fetch-mode", "cors")],
+                &[rebound],
+                &[("host", "this-machine")],
+            ] {
+                sample.send(&node, headers).await.assert_error(403, "DNS rebinding");
+            }
         }
     }
     assert_eq!(node.get("/api/v1/clients", &[rebound, READER[0]]).await.status, 200);
-    // Released programs may use any name of their own machine.
-    for program in [
-        &[rebound, ("user-agent", "curl")][..],
-        &[rebound, ("user-agent", "python-requests"), ("accept-encoding", "gzip")],
-        &[rebound, ("sec-fetch-mode", "cors"), ("accept-encoding", "gzip"), ("accept-language", "*")],
-    ] {
-        assert_eq!(node.get("/api/v1/access", program).await.status, 200, "{program:?}");
-        node.get("/api/v1/clients", program).await.assert_error(403, "DNS rebinding");
-    }
-    assert_eq!(node.get("/api/v1/access", &[("host", "this-machine")]).await.status, 200);
+    assert_eq!(node.get("/api/v1/access", &[("host", "localhost:8080")]).await.status, 200);
     assert_eq!(node.call("POST", "/api/v1/node/drain", &[("host", "this-machine")], "").await.status, 200);
     node.stop().await;
 }
