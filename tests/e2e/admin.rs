@@ -1,6 +1,5 @@
 //! The HTTP API, `zwerm ctl`, the dashboard and monitoring.
 
-mod aliases;
 mod balanced;
 mod bench;
 pub(crate) mod bulk;

@@ -14,6 +14,8 @@ use zwerm_api_types::{
     DeleteClientRequest, DeletedClient, Drain, DrainRequest, Leaving, RemoveRequest, Replicas, Verifying,
 };
 
+use crate::rolling_upgrade::{deserialize_drain, with_old_names};
+
 /// The future of an administrative operation.
 pub type ControlFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ControlError>> + Send + 'a>>;
 
@@ -59,7 +61,7 @@ pub trait NodeControl: Send + Sync + 'static {
 #[serde(rename_all = "snake_case")]
 pub enum NodeOperation {
     /// See [`NodeControl::drain`].
-    Drain(DrainRequest),
+    Drain(#[serde(deserialize_with = "deserialize_drain")] DrainRequest),
     /// See [`NodeControl::undrain`].
     Undrain,
     /// See [`NodeControl::verify`].
@@ -75,8 +77,8 @@ impl NodeOperation {
     /// Fails if the node rejects the operation.
     pub async fn perform(self, node: &dyn NodeControl) -> Result<Value, ControlError> {
         Ok(match self {
-            Self::Drain(request) => json!(node.drain(request).await?),
-            Self::Undrain => json!(node.undrain().await?),
+            Self::Drain(request) => with_old_names(&node.drain(request).await?),
+            Self::Undrain => with_old_names(&node.undrain().await?),
             Self::Verify => json!(node.verify().await?),
             Self::Leave => json!(node.leave().await?),
         })

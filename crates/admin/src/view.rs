@@ -40,9 +40,8 @@ pub trait NodeView: Send + Sync + 'static {
     }
 }
 
-/// The recent activity and the memory of one node. Nodes send this to each other, so fields can only be added.
+/// The recent activity and the memory of one node. Nodes send this to each other, so a new field needs a default.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Figures {
     /// The per-second rates of the last ten seconds.
     pub rates: Rates,

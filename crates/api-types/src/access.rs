@@ -43,10 +43,9 @@ pub struct PolicySettings {
     /// `owned` or `free`.
     #[schema(schema_with = access_schemas::client_ids)]
     pub client_ids: String,
-    /// `admit` or `refuse`. Older nodes do not send it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// `admit` or `refuse`.
     #[schema(schema_with = access_schemas::unverified_names)]
-    pub unverified_names: Option<String>,
+    pub unverified_names: String,
 }
 
 /// A role.

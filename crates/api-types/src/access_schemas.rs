@@ -57,10 +57,7 @@ pub(crate) fn client_ids() -> Object {
 }
 
 pub(crate) fn unverified_names() -> Object {
-    word(
-        &["admit", "refuse"],
-        "Whether any user name is accepted while there are no users. Older nodes omit it.",
-    )
+    word(&["admit", "refuse"], "Whether any user name is accepted while there are no users.")
 }
 
 pub(crate) fn denied_operation() -> Object {

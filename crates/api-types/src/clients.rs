@@ -115,8 +115,8 @@ pub struct Connection {
     pub messages_in: u64,
     /// The messages that were sent to the client on this connection.
     pub messages_out: u64,
-    /// The QoS 1 and 2 messages that the client has acknowledged on this connection, or `null` if its node is older than 0.5.0.
-    pub messages_acknowledged: Option<u64>,
+    /// The QoS 1 and 2 messages that the client has acknowledged on this connection.
+    pub messages_acknowledged: u64,
     /// The recent rate of `messages_in`.
     pub in_per_s: f64,
     /// The recent rate of `messages_out`.
@@ -124,7 +124,6 @@ pub struct Connection {
     /// The messages for this client that were dropped during this connection.
     pub drops: Vec<Drops>,
     /// The limits that the client's roles set when it connected. Sizes are in bytes, and durations in seconds.
-    #[serde(default)]
     pub limits: BTreeMap<String, u64>,
     /// The details of a Socket.IO client.
     pub socket: Option<Socket>,
@@ -247,8 +246,8 @@ pub struct ClientEvent {
     pub node: String,
     /// What happened.
     pub kind: ClientEventKind,
-    /// Why it happened. It is `null` only in the responses of nodes before 0.5.0.
-    pub cause: Option<EventCause>,
+    /// Why it happened.
+    pub cause: EventCause,
     /// The reason or the circumstances, in words.
     pub detail: String,
     /// The remote address of the client.

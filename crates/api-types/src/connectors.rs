@@ -68,11 +68,9 @@ pub struct ConnectorRow {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stream_readers: Vec<StreamReader>,
     /// The number of messages that could not be delivered, and are kept until an operator retries or drops them.
-    #[serde(default)]
     pub dead_letters: u64,
     /// The QoS 0 messages that were dropped before they reached a queue, because a shard was stalled or out of space, or
     /// because `queue_qos0` is off. Each node counts from its start.
-    #[serde(default)]
     pub not_queued: u64,
     /// The workers that are running.
     pub workers: Vec<ConnectorWorker>,
@@ -109,10 +107,9 @@ pub struct ConnectorWorker {
     /// The messages that the remote system has acknowledged.
     pub delivered: u64,
     /// The messages that a bridge has sent with QoS 0, which may or may not have arrived.
-    #[serde(default)]
     pub unconfirmed: u64,
     /// The messages that its queue has lost because it or a disk was full. This count survives a move. It is `null` if the
-    /// node does not store the queue, and below feature level 5.
+    /// node does not store the queue.
     pub dropped: Option<u64>,
     /// The messages that did not meet the conditions, or that would have looped.
     pub filtered: u64,
@@ -127,10 +124,8 @@ pub struct ConnectorWorker {
     /// The last 10 skipped messages, newest first.
     pub recent_skipped: Vec<SkippedMessage>,
     /// Why the retained messages of a bridge may differ between the brokers, or `null` if no reason is known.
-    #[serde(default)]
     pub retained_problem: Option<String>,
     /// The first local topics whose retained values differ, while neither is known to be newer.
-    #[serde(default)]
     pub retained_conflicts: Vec<String>,
 }
 

@@ -1,55 +1,26 @@
 //! The requests and responses of the operations on nodes and sessions.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
-use utoipa::openapi::{RefOr, Schema};
 
 use crate::NodeId;
 
 /// The body of `POST /api/v1/node/drain`; an empty body is the default.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "DrainBody")]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, expecting = "a JSON object")]
 pub struct DrainRequest {
     /// Whether the node is leaving permanently. Clients then get 0x9D (Server moved) instead of 0x9C (Use another
-    /// server). It is sent under its deprecated name, because older nodes reject unknown fields.
-    #[serde(rename(serialize = "for_good"))]
+    /// server).
+    #[serde(default, deserialize_with = "false_if_null")]
+    #[schema(value_type = Option<bool>)]
     pub permanent: bool,
     /// Whether to drain even if no other node is up to take the clients.
+    #[serde(default)]
     pub force: bool,
 }
 
-impl utoipa::PartialSchema for DrainRequest {
-    fn schema() -> RefOr<Schema> {
-        DrainBody::schema()
-    }
-}
-
-impl ToSchema for DrainRequest {}
-
-/// The options of a drain as they are received, with either name of `permanent`.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, expecting = "a JSON object")]
-struct DrainBody {
-    /// Whether the node is leaving permanently. Clients then get 0x9D (Server moved) instead of 0x9C (Use another
-    /// server).
-    permanent: Option<bool>,
-    /// The deprecated name of `permanent`. A request must not contain both.
-    #[schema(deprecated)]
-    for_good: Option<bool>,
-    /// Whether to drain even if no other node is up to take the clients.
-    #[serde(default)]
-    force: bool,
-}
-
-impl TryFrom<DrainBody> for DrainRequest {
-    type Error = &'static str;
-
-    fn try_from(DrainBody { permanent, for_good, force }: DrainBody) -> Result<Self, Self::Error> {
-        if permanent.is_some() && for_good.is_some() {
-            return Err("`for_good` is a deprecated name of `permanent`; set only `permanent`");
-        }
-        Ok(Self { permanent: permanent.or(for_good).unwrap_or_default(), force })
-    }
+fn false_if_null<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
 /// The body of `POST /api/v1/node/remove`.
@@ -120,8 +91,6 @@ pub struct Drain {
     /// The progress.
     pub state: DrainState,
     /// Whether the node is leaving permanently.
-    #[serde(flatten, with = "crate::aliases::permanent")]
-    #[schema(inline, value_type = crate::aliases::permanent::Fields)]
     pub permanent: bool,
     /// Clients connected to this node.
     pub clients_left: u64,

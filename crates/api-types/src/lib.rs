@@ -1,11 +1,12 @@
 //! The JSON requests and responses of the HTTP API, shared by the server and the command-line client.
 //!
-//! Field names are public interface: a released field is never renamed or removed. Start at [`Status`].
+//! The fields that the previous release documents keep their names and meanings. Its nodes and its `zwerm ctl` also
+//! exchange these types with this release during an upgrade, so a field that it does not send needs a default. Start at
+//! [`Status`].
 
 mod access;
 mod access_schemas;
 mod alarm;
-mod aliases;
 mod ban;
 mod bulk;
 mod clients;

@@ -177,7 +177,6 @@ pub struct RetainedMessage {
     /// Its MQTT 5.0 properties.
     pub properties: Properties,
     /// Whether user properties were omitted because of their size.
-    #[serde(default)]
     pub properties_truncated: bool,
     /// Its payload.
     pub payload: Payload,

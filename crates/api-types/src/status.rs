@@ -1,7 +1,7 @@
 //! The JSON types of `/api/v1/status`, which describes a node and its cluster.
 //!
 //! The server writes them and `zwerm status` reads them. `openapi.json` is generated from them, and
-//! `#[schema(required = true)]` marks the released fields that are always written, although they are optional to read.
+//! `#[schema(required = true)]` marks the fields that are always written, although they can be `null`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -68,19 +68,12 @@ pub struct NodeStatus {
     /// The drain status.
     pub drain: Drain,
     /// The active and supported feature levels.
-    #[serde(default)]
-    #[schema(required = true)]
     pub levels: Levels,
     /// The configured replication factor; 0 until the cluster is formed.
-    #[serde(default)]
-    #[schema(required = true)]
     pub replicas: u32,
     /// The quorum health of the shards.
-    #[serde(default)]
-    #[schema(required = true)]
     pub shards: Shards,
     /// The availability zones, sorted by name. Empty if no node has one.
-    #[serde(default)]
     pub zones: Vec<Zone>,
     /// All nodes of the cluster, including this one, sorted by name.
     pub nodes: Vec<NodeRow>,
@@ -92,13 +85,9 @@ pub struct NodeStatus {
     pub totals: Totals,
     /// The state of this node's storage.
     pub storage: Storage,
-    /// Problems that need an operator's attention, such as a file that failed to reload. Older nodes do not report
-    /// them.
-    #[serde(default)]
-    #[schema(required = true)]
+    /// Problems that need an operator's attention, such as a file that failed to reload.
     pub problems: Vec<String>,
-    /// The alarms that this node raises, most severe first. Older nodes do not report them.
-    #[serde(default)]
+    /// The alarms that this node raises, most severe first.
     pub alarms: Vec<Alarm>,
 }
 
@@ -136,8 +125,6 @@ pub struct Shards {
     pub all: u32,
     /// Shards that have lost their quorum. They acknowledge nothing until it is restored. A node that cannot reach a
     /// quorum of the control group counts all shards.
-    #[serde(flatten, with = "crate::aliases::unavailable")]
-    #[schema(inline, value_type = crate::aliases::unavailable::Fields)]
     pub unavailable: u32,
     /// Shards at minimum quorum, which one more node failure would make unavailable. A suspended node counts as failed.
     pub one_failure_away: u32,
@@ -166,7 +153,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Begins the reason of a node that waits to be rebuilt. Released commands and nodes rely on this text.
+    /// Begins the reason of a node that waits to be rebuilt. The `zwerm ctl` of the previous release compares this text.
     const DAMAGED: &str = "storage is damaged: ";
 
     /// Returns the reason from which [`damage`](Self::damage) reads `cause`.
@@ -217,16 +204,13 @@ pub struct NodeRow {
     pub id: NodeId,
     /// The configured name.
     pub name: String,
-    /// The availability zone, or `None` if the node has none or the cluster is below feature level 4.
-    #[serde(default)]
+    /// The availability zone, or `None` if the node has none.
     pub zone: Option<String>,
     /// Up or down.
     pub state: NodeState,
     /// Whether the node is suspended: it is up and keeps its connections, but does not serve them.
-    #[serde(default)]
     pub suspended: bool,
     /// The current suspension, or else the most recent one. `None` if the node was never suspended.
-    #[serde(default)]
     pub last_suspension: Option<Suspension>,
     /// The role in the control group.
     pub role: VoterRole,
@@ -235,18 +219,12 @@ pub struct NodeRow {
     /// Whether the node is moving its clients and leaderships to other nodes.
     pub draining: bool,
     /// Whether the node is handing over its replicas in order to leave the cluster.
-    #[serde(default)]
-    #[schema(required = true)]
     pub leaving: bool,
     /// Whether the node has found damage in its storage and is waiting to be rebuilt.
-    #[serde(default)]
     pub damaged: bool,
     /// Whether the free space on its volume is below the limit.
-    #[serde(default)]
     pub full: bool,
     /// The newest feature level that the node last reported supporting, or 0 if it has not reported one.
-    #[serde(default)]
-    #[schema(required = true)]
     pub newest_level: u32,
     /// When the node entered this state, in milliseconds since the Unix epoch.
     pub since_ms: u64,
@@ -256,9 +234,8 @@ pub struct NodeRow {
     pub mqtt_addr: String,
     /// `host:port` of its HTTP port.
     pub http_addr: String,
-    /// The URL of its HTTP port, which starts with `http://` or `https://`. Older nodes do not report it.
-    #[serde(default)]
-    pub http_url: Option<String>,
+    /// The URL of its HTTP port, which starts with `http://` or `https://`.
+    pub http_url: String,
 }
 
 /// This node's role in a Raft group.
@@ -313,8 +290,7 @@ pub struct GroupRow {
     #[schema(required = true)]
     pub sessions: Option<u64>,
     /// Persistent sessions whose client is offline.
-    #[serde(flatten, with = "crate::aliases::offline")]
-    #[schema(inline, value_type = crate::aliases::offline::Fields)]
+    #[schema(required = true)]
     pub offline: Option<u64>,
     /// Unacknowledged QoS 1 and 2 messages in the shard's session queues. A message queued for several sessions counts
     /// once for each.
@@ -394,22 +370,16 @@ pub struct Storage {
     /// Bytes on disk, `None` when they could not be counted.
     #[schema(required = true)]
     pub size_bytes: Option<u64>,
-    /// The free space, or `None` if it is unknown. Older nodes report neither this nor the following fields.
-    #[serde(default)]
+    /// The free space, or `None` if it is unknown.
     pub space: Option<Space>,
     /// The damage that the node has found, if any.
-    #[serde(default)]
     pub damage: Option<StorageDamage>,
     /// The rebuild with which this process began, if any.
-    #[serde(default)]
     pub rebuilt: Option<Rebuilt>,
     /// Whether this new node is still receiving its replicas.
-    #[serde(default)]
     pub catching_up: bool,
     /// The progress of the scrub.
-    #[serde(default)]
     pub scrub: Scrub,
     /// The 99th percentile of the duration of disk syncs in the last five minutes, or `None` if there was none.
-    #[serde(default)]
     pub sync_p99_ms: Option<f64>,
 }

@@ -18,7 +18,6 @@ pub enum SpaceState {
 
 /// The volume of the data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct Space {
     /// The free space relative to the thresholds.
     pub state: SpaceState,
@@ -69,7 +68,6 @@ pub struct Rebuilt {
 
 /// The progress of the scrub. Passes are numbered from 1 since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct Scrub {
     /// The passes that were started. One is running if that is more than `completed`.
     pub started: u64,

@@ -159,7 +159,6 @@ pub struct ReplayStep {
     /// The number of the stream's messages that were removed before the replay reached them.
     pub skipped: u64,
     /// The number of matching messages that were omitted because they have expired.
-    #[serde(default)]
     pub expired: u64,
     /// The number of messages after `last` that may have been copied too, so that the next step can repeat them.
     pub in_doubt: u64,
@@ -176,7 +175,6 @@ pub struct ReplayStep {
     /// Why the target takes no more messages at the moment, or `null`. Wait a little before continuing.
     pub waiting: Option<String>,
     /// Why other messages were omitted, or why the copies may not arrive although they are queued.
-    #[serde(default)]
     pub warnings: Vec<String>,
 }
 

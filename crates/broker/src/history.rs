@@ -69,7 +69,7 @@ impl From<AttachError> for EventCause {
     }
 }
 
-/// Why a client lost its whole queue. Its event has the kind `Dropped`, because older nodes cannot decode a new kind.
+/// Why a client lost its whole queue. Its event has the kind `Dropped`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueueLoss {
     /// A new connection replaced the persistent session.
@@ -81,9 +81,8 @@ pub enum QueueLoss {
 }
 
 impl QueueLoss {
-    /// Returns the text with which the detail of its event starts. Nodes before 0.5.0 compare it.
-    #[must_use]
-    pub fn prefix(self) -> &'static str {
+    /// Returns the text with which the detail of its event starts.
+    fn prefix(self) -> &'static str {
         match self {
             Self::Discarded => "session_discarded: ",
             Self::Deleted => "session_deleted: ",
@@ -123,11 +122,6 @@ pub struct ClientEvent {
 }
 
 impl ClientEvent {
-    /// The detail of an MQTT connection that the client ended normally. Nodes before 0.5.0 compare it, so it must not change.
-    pub const ORDERLY_END: &str = "the client sent DISCONNECT";
-    /// The end of the detail of a connection that resumed a session. It must not change either.
-    pub const RESUMED: &str = "resumed its session";
-
     pub(crate) fn new(
         kind: ClientEventKind,
         cause: EventCause,

@@ -7,7 +7,7 @@ use std::fmt::{self, Display};
 
 use tracing::info;
 use zwerm_authn::Denial;
-use zwerm_broker::{AclDenial, ClientEvent, EventCause};
+use zwerm_broker::{AclDenial, EventCause};
 use zwerm_runtime::LogLimit;
 use zwerm_session::{Cause, Deadline};
 use zwerm_transport::Peer;
@@ -110,7 +110,7 @@ pub(crate) fn describe_orderly_close(cause: Cause) -> (EventCause, &'static str)
             EventCause::Other,
             "the node was draining or cut off from the cluster, and sent the client to another node",
         ),
-        _ => (EventCause::ClientDisconnect, ClientEvent::ORDERLY_END),
+        _ => (EventCause::ClientDisconnect, "the client sent DISCONNECT"),
     }
 }
 

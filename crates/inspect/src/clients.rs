@@ -65,9 +65,6 @@ pub(crate) async fn clients(
         candidates.truncate(scan.limits.items);
         scan.after = candidates.horizon();
         rows.end = scan.after.clone().map_or(End::Complete, End::Scanned);
-        candidates
-            .items
-            .retain(|client| scan.matches_id(&client.id) && scan.matches_absence(client.disconnected_ms));
         let mut connections = connections(local, &candidates.items, &mut coverage).await;
         rows.items.extend(candidates.items.into_iter().filter_map(|client| {
             let live = connections.remove(&client.id);

@@ -110,7 +110,7 @@ fn describe(local: &Local, connection: &LiveConnection) -> Connection {
         mailbox_limit: backlog.limit as u64,
         messages_in: totals.received,
         messages_out: totals.sent,
-        messages_acknowledged: Some(totals.acknowledged),
+        messages_acknowledged: totals.acknowledged,
         in_per_s: rates.received,
         out_per_s: rates.sent,
         drops: drops.collect(),

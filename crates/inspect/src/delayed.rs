@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use zwerm_admin::ControlError;
 use zwerm_api_types::{DelayedMessage, DelayedQuery, Page};
-use zwerm_cluster::LevelTooLow;
-use zwerm_state_machine::level::ADMIN_REMOVALS;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
 use zwerm_state_machine::records::{CancelDelayed, DelayedRecord, Message};
@@ -155,8 +153,6 @@ pub(crate) async fn delayed(
 
 /// Cancels delayed messages, and returns the number of those that were not published yet.
 pub(crate) async fn cancel(local: &Arc<Local>, ids: Vec<String>) -> Result<u64, ControlError> {
-    LevelTooLow::check(&local.cluster.control.state(), ADMIN_REMOVALS)
-        .map_err(|error| ControlError::Refused(format!("cannot cancel delayed messages yet: {error}")))?;
     let mut by_shard = BTreeMap::<u32, Vec<DelayedRecord>>::new();
     for id in &ids {
         let Position { due_ms, shard, number } = parse_id(id)?;

@@ -9,7 +9,6 @@ use zwerm_broker::{AclDenial, DropReason, QueueLoss};
 
 use crate::local::Local;
 use crate::query::{Query, ask_all};
-use crate::released_causes::cause_of;
 
 /// The number of events that are returned, by each node and in all.
 pub(crate) const MAX_EVENTS: usize = 200;
@@ -17,8 +16,7 @@ pub(crate) const MAX_EVENTS: usize = 200;
 /// Returns the recent events of a client from all nodes, oldest first.
 pub(crate) async fn events(local: &Arc<Local>, id: String) -> Result<Page<ClientEvent>, ControlError> {
     let gathered = ask_all(local, ClientEvents { client_id: id }).await;
-    let all = gathered.replies.into_iter().flat_map(|(_, events)| events);
-    let all = all.map(|event| ClientEvent { cause: Some(cause_of(&event)), ..event }).collect();
+    let all = gathered.replies.into_iter().flat_map(|(_, events)| events).collect();
     Ok(Page::whole(latest(all), gathered.missing))
 }
 
@@ -49,7 +47,7 @@ impl Query for ClientEvents {
                 at_ms: origin.map_or(0, offset),
                 node: local.name().to_owned(),
                 kind: kind(event.kind),
-                cause: Some(cause(event.cause)),
+                cause: cause(event.cause),
                 detail: event.detail.into(),
                 address: event.address.map(|address| address.to_canonical().to_string()),
                 topic: event.topic.map(Into::into),
@@ -102,7 +100,7 @@ fn denied(local: &Local, denial: AclDenial) -> ClientEvent {
         at_ms,
         node: local.name().to_owned(),
         kind: ClientEventKind::Denied,
-        cause: Some(EventCause::AclDenied),
+        cause: EventCause::AclDenied,
         detail: format!("{} denied{times}: {reason}", operation.name()),
         address: address.map(|address| address.to_canonical().to_string()),
         topic: Some(topic),

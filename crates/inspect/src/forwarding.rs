@@ -52,19 +52,11 @@ pub(crate) async fn operate(
     let node = find_member(local, &node)?.id;
     ask(local, node, Operate { node, operation }).await.map_err(|missing| {
         let name = missing.name;
-        match missing.reason {
-            MissingReason::OlderVersion => ControlError::Refused(format!(
-                "{name} runs an older version that accepts no forwarded requests; use its own HTTP address"
-            )),
-            MissingReason::Down => ControlError::Unavailable(format!(
-                "{name} is down; start it, or remove it with `zwerm ctl node remove`"
-            )),
-            MissingReason::Unreachable | MissingReason::Busy | MissingReason::Retention => {
-                ControlError::Unavailable(format!(
-                    "{name} did not respond, so the outcome is unknown; check `zwerm status`, and retry"
-                ))
-            }
-        }
+        ControlError::Unavailable(if missing.reason == MissingReason::Down {
+            format!("{name} is down; start it, or remove it with `zwerm ctl node remove`")
+        } else {
+            format!("{name} did not respond, so the outcome is unknown; check `zwerm status`, and retry")
+        })
     })?
 }
 

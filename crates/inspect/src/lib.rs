@@ -29,7 +29,6 @@ mod purge;
 mod query;
 mod queue;
 mod registry;
-mod released_causes;
 mod replicas;
 mod retained;
 mod retained_message;

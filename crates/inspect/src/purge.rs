@@ -6,8 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zwerm_admin::ControlError;
 use zwerm_api_types::connector_of;
-use zwerm_cluster::{LevelTooLow, ShardError};
-use zwerm_state_machine::level::STORAGE_FAULTS;
+use zwerm_cluster::ShardError;
 use zwerm_state_machine::limits::MAX_TRIMMED;
 use zwerm_state_machine::records::Trim;
 use zwerm_state_machine::records::shard_command::Command;
@@ -34,8 +33,6 @@ pub(crate) async fn purge(local: &Arc<Local>, id: String, is_confirmed: bool) ->
     if let Some(stream) = connector_of(&id) {
         return streams::purge(local, stream).await;
     }
-    LevelTooLow::check(&local.cluster.control.state(), STORAGE_FAULTS)
-        .map_err(|error| ControlError::Refused(format!("cannot purge a queue yet: {error}")))?;
     let mut deleted = 0;
     let outcome = timeout(PURGE_TIMEOUT, trim(local, &id, &mut deleted)).await;
     if deleted > 0 {

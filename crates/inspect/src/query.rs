@@ -1,7 +1,8 @@
 //! Queries between nodes, which are sent as JSON over the `Inspect` RPC.
 //!
-//! A query is a type with a name. Its fields and those of its reply can only be added to, with a default, because
-//! nodes of two versions run together. A node that does not know a name is reported as running an older version.
+//! A query is a type with a name. Nodes of this release and of the previous one run together, so a query and its reply
+//! keep the fields that the previous release reads, and a new field has a default. A node that does not support a name is
+//! reported as running an older version.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -86,11 +86,11 @@ pub(crate) fn entries<'a>(
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ScanClients {
     pub(crate) prefix: String,
-    /// A part of the ID, in lower case. Nodes before 0.4.0 ignore it.
+    /// A part of the ID, in lower case.
     pub(crate) contains: Option<String>,
     pub(crate) node: Option<NodeId>,
     pub(crate) connected: Option<bool>,
-    /// The latest time at which the client may have disconnected. Nodes before 0.5.0 ignore it.
+    /// The latest time at which the client may have disconnected.
     pub(crate) offline_by_ms: Option<u64>,
     pub(crate) persistent: Option<bool>,
     pub(crate) protocol: Option<ClientProtocol>,
@@ -101,12 +101,12 @@ pub(crate) struct ScanClients {
 }
 
 impl ScanClients {
-    pub(crate) fn matches_id(&self, id: &str) -> bool {
+    fn matches_id(&self, id: &str) -> bool {
         self.contains.as_ref().is_none_or(|part| id.to_lowercase().contains(part))
     }
 
     /// A time of 0 is unknown, and must not make a session look old.
-    pub(crate) fn matches_absence(&self, disconnected_ms: Option<u64>) -> bool {
+    fn matches_absence(&self, disconnected_ms: Option<u64>) -> bool {
         self.offline_by_ms
             .is_none_or(|latest| disconnected_ms.is_some_and(|at_ms| (1..=latest).contains(&at_ms)))
     }

@@ -108,7 +108,7 @@ impl Unsized {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ScanRetained {
     pub(crate) filter: String,
-    /// A part of the topic, in lower case. Nodes before 0.5.0 ignore it.
+    /// A part of the topic, in lower case.
     contains: Option<String>,
     after: Option<Key>,
     limits: Limits,
@@ -197,11 +197,7 @@ pub(crate) async fn retained(
     let size = page_size(query.limit);
     let scan = ScanRetained::new(query)?;
     let mut coverage = Coverage::default();
-    let mut run = read_run(local, scan.clone(), &mut coverage).await;
-    if scan.contains.is_some() {
-        run.retain(|row| scan.is_found_in(&row.topic));
-    }
-    let (items, next) = run.into_page(size);
+    let (items, next) = read_run(local, scan, &mut coverage).await.into_page(size);
     Ok(coverage.page(LIST, items, next))
 }
 

@@ -30,11 +30,10 @@ const MAX_LISTED_BYTES: usize = 256 * 1024;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReadRetained {
     topic: String,
-    /// Whether only a replica that has caught up may answer. Nodes before 0.4.0 ignore it.
+    /// Whether only a replica that has caught up may answer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_linearizable: bool,
-    /// The number of bytes of the payload to skip. Nodes before 0.5.0 ignore it.
-    #[serde(default)]
+    /// The number of bytes of the payload to skip.
     offset: usize,
 }
 
@@ -47,9 +46,7 @@ pub(crate) struct EncodedMessage {
     /// The size of the whole payload.
     size: usize,
     /// The number of bytes of the payload that were skipped.
-    #[serde(default)]
     offset: usize,
-    #[serde(default)]
     has_truncated_properties: bool,
 }
 
@@ -118,13 +115,7 @@ pub(crate) async fn retained_message(
     RetainedMessageQuery { topic, offset }: RetainedMessageQuery,
 ) -> Result<RetainedMessage, ControlError> {
     let offset = offset.unwrap_or_default() as usize;
-    let found = find(local, ReadRetained { topic: topic.clone(), is_linearizable: false, offset }).await?;
-    if found.offset != offset {
-        return Err(ControlError::Refused(
-            "the node that stores the message runs an older version, which cannot read it in parts; upgrade it".to_owned(),
-        ));
-    }
-    found.decode(topic)
+    find(local, ReadRetained { topic: topic.clone(), is_linearizable: false, offset }).await?.decode(topic)
 }
 
 /// Fails unless the topic has a retained message. It never reports one as absent because a replica lags.

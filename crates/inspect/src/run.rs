@@ -146,12 +146,6 @@ impl<T: Keyed> Run<T> {
         Self { items, end: horizon.map_or(End::Complete, End::Scanned) }
     }
 
-    /// Removes the items that do not satisfy a condition, and keeps the horizon.
-    pub(crate) fn retain(&mut self, condition: impl FnMut(&T) -> bool) {
-        self.end = self.horizon().map_or(End::Complete, End::Scanned);
-        self.items.retain(condition);
-    }
-
     /// Keeps at most `count` items.
     pub(crate) fn truncate(&mut self, count: usize) {
         if self.items.len() > count {

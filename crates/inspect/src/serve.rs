@@ -155,7 +155,7 @@ mod tests {
         }
     }
 
-    /// The samples are what a node has sent. Add one for each new query, and never change one.
+    /// The samples have the form that the previous release reads and writes. Add one for each new query.
     #[test]
     fn queries_and_replies_stay_compatible_with_their_samples() {
         let mut sampled = BTreeSet::new();

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use zwerm_access::ClientKind;
 use zwerm_admin::ControlError;
-use zwerm_api_types::{MissingReason, RemovedSubscription};
-use zwerm_cluster::LevelTooLow;
-use zwerm_state_machine::level::ADMIN_REMOVALS;
+use zwerm_api_types::RemovedSubscription;
 use zwerm_state_machine::records;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
@@ -87,21 +85,11 @@ async fn attempt(local: &Arc<Local>, client_id: &str, filter: &str) -> Result<Op
     if client.connected {
         let is_persistent = client.subscriptions.is_some();
         let query = Unsubscribe { client_id: client.id, is_persistent, filter: filter.to_owned() };
-        return match ask(local, client.node, query).await {
-            Err(missing) if missing.reason == MissingReason::OlderVersion => {
-                Err(ControlError::Refused(format!(
-                    "{} runs an older version that cannot remove a subscription; upgrade it",
-                    missing.name
-                )))
-            }
-            reply => Ok(reply.ok().flatten()),
-        };
+        return Ok(ask(local, client.node, query).await.ok().flatten());
     }
     if client.subscriptions.is_none() {
         return Ok(Some(false));
     }
-    LevelTooLow::check(&local.cluster.control.state(), ADMIN_REMOVALS)
-        .map_err(|error| ControlError::Refused(format!("cannot remove a subscription yet: {error}")))?;
     let Some(shard) = local.cluster.shards.client(shard_of(local, client_id)?) else { return Ok(None) };
     let removal = records::Unsubscribe { client_id: client.id, epoch: 0, filters: vec![filter.to_owned()] };
     Ok(match shard.request(Command::UnsubscribeOffline(removal)).await {

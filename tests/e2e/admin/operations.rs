@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use zwerm_harness::cli::add_user;
 use zwerm_harness::raw::{CONNACK, Connect, Connection, Publish, try_connect};
-use zwerm_harness::{Cluster, DEADLINE, QoS, Version, get, send_signal, until, until_ok};
+use zwerm_harness::{Cluster, DEADLINE, QoS, Version, get, send_signal, until, until_ok, zwerm_binary};
 
 fn anonymous(id: &str) -> Connect<'_> {
     Connect::new(Version::V311, id)
@@ -193,5 +193,21 @@ async fn a_node_opts_out_of_transparent_huge_pages() -> Result<()> {
     let pid = cluster.node(1).pid().context("the node has exited")?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     ensure!(status.contains("THP_enabled:\t0"), "{status}");
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_variable_with_a_single_underscore_is_reported_by_the_check_and_at_startup() -> Result<()> {
+    const REMEDY: &str = "ZWERM_MQTT_ALLOW_ANONYMOUS is ignored; did you mean ZWERM_MQTT__ALLOW_ANONYMOUS?";
+    let mut check = tokio::process::Command::new(zwerm_binary()?);
+    let output = check.args(["serve", "--check"]).env("ZWERM_MQTT_ALLOW_ANONYMOUS", "false").output().await?;
+    ensure!(
+        output.status.success() && String::from_utf8_lossy(&output.stderr).contains(REMEDY),
+        "{output:?}"
+    );
+    let mut cluster = Cluster::configure(1, &["cluster.shards=1"])?;
+    cluster.node_mut(1).set_launcher(&["env", "ZWERM_MQTT_ALLOW_ANONYMOUS=false"]);
+    cluster.run().await?;
+    cluster.node(1).wait_for_log(&["WARN", REMEDY]).await?;
     cluster.finish().await
 }

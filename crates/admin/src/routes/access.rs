@@ -16,6 +16,7 @@ use crate::auth::Denied;
     (status = 200, description = "The current access policy.", body = AccessPolicy),
 ))]
 pub(super) async fn policy(call: &Call) -> Reply<AccessPolicy> {
+    call.no_query()?;
     Ok(Json(call.node().access.policy().await?))
 }
 
@@ -56,6 +57,7 @@ pub(super) async fn list_roles(call: &Call) -> Reply<Roles> {
     (status = 409, description = "A concurrent change conflicts, or the target does not exist, is a connector or is managed by `auth.policy_file`. Nothing was changed."),
 ))]
 pub(super) async fn change_policy(call: &mut Call) -> Reply<ChangeOutcome> {
+    call.no_query()?;
     let request: ChangeRequest = call.json()?;
     call.object = request.changes.split_first().map(|(first, rest)| match rest.len() {
         0 => subject(first),
@@ -108,6 +110,7 @@ fn subject(change: &PolicyChange) -> String {
     (status = 200, description = "The test result.", body = AclTestResponse),
 ))]
 pub(super) async fn test_acl(call: &Call) -> Reply<AclTestResponse> {
+    call.no_query()?;
     Ok(Json(call.node().access.test(call.json()?).await?))
 }
 
@@ -130,16 +133,18 @@ pub(super) async fn clear_caches(call: &mut Call) -> Reply<ClearedCaches> {
 #[utoipa::path(get, path = "/api/v1/access/audit", responses(
     (status = 200, description = "The entries, oldest first.", body = Audit),
 ))]
-pub(super) async fn policy_changes(call: &Call) -> Json<Audit> {
-    Json(call.node().access.audit())
+pub(super) async fn policy_changes(call: &Call) -> Reply<Audit> {
+    call.no_query()?;
+    Ok(Json(call.node().access.audit()))
 }
 
 /// Returns the last 1,000 ACL denials on this node.
 #[utoipa::path(get, path = "/api/v1/access/refusals", responses(
     (status = 200, description = "The entries, oldest first.", body = DenialLog),
 ))]
-pub(super) async fn denials(call: &Call) -> Json<DenialLog> {
-    Json(call.node().access.denials())
+pub(super) async fn denials(call: &Call) -> Reply<DenialLog> {
+    call.no_query()?;
+    Ok(Json(call.node().access.denials()))
 }
 
 /// Returns the recent ACL denials of all nodes.

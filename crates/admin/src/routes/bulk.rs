@@ -163,7 +163,6 @@ fn reject_subscription_prefix(filter: &str) -> Result<(), ApiError> {
 #[utoipa::path(post, path = "/api/v1/bulk/delayed/cancel", params(DelayedQuery, Confirm), responses(
     (status = 200, description = "The messages that were, or would be, cancelled.", body = BulkResult),
     (status = 404, description = "No delayed message has this ID."),
-    (status = 409, description = "The cluster is being upgraded."),
 ))]
 pub(super) async fn cancel_delayed(call: &mut Call) -> Reply<BulkResult> {
     let mut query = call.query_string()?;

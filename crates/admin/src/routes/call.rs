@@ -89,7 +89,7 @@ impl Call {
         self.query_string()?.parse()
     }
 
-    /// Rejects any query parameter. The routes that 0.2.0 had ignore them instead.
+    /// Rejects any query parameter.
     pub(super) fn no_query(&self) -> Result<(), ApiError> {
         self.query_string()?.expect_empty()
     }

@@ -111,6 +111,7 @@ pub(super) async fn delete_client(call: &mut Call) -> Reply<DeletedClient> {
     (status = 503, description = "The request to the client's shard failed. The session may still be deleted."),
 ))]
 pub(super) async fn delete_named_client(call: &mut Call) -> Reply<DeletedClient> {
+    call.no_query()?;
     let request: DeleteClientRequest = call.json()?;
     call.object = Some(request.client_id.clone());
     check_deletable(call, &request.client_id)?;
@@ -133,7 +134,7 @@ pub(super) async fn disconnect_client(call: &mut Call) -> Reply<Disconnected> {
 #[utoipa::path(delete, path = "/api/v1/clients/{id}/subscriptions", params(IdInPath, IdInQuery, FilterQuery), responses(
     (status = 200, description = "The subscription was removed.", body = RemovedSubscription),
     (status = 404, description = "The client or the subscription does not exist."),
-    (status = 409, description = "The client is a connector or a Socket.IO socket, or the cluster is being upgraded."),
+    (status = 409, description = "The client is a connector or a Socket.IO socket."),
 ))]
 pub(super) async fn remove_subscription(call: &mut Call) -> Reply<RemovedSubscription> {
     let (id, query) = client_id(call)?;

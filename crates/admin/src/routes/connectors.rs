@@ -160,7 +160,7 @@ pub(super) async fn list_dead_letters(call: &Call) -> Reply<Page<QueuedMessage>>
 #[utoipa::path(post, path = "/api/v1/connectors/{name}/dead-letters/retry", params(NameInPath), request_body = DeadLetterRange, responses(
     (status = 200, description = "The messages are queued again.", body = AffectedMessages),
     (status = 404, description = "There is no connector with this name."),
-    (status = 409, description = "The queue is full, or the cluster is below feature level 5."),
+    (status = 409, description = "The queue is full."),
     (status = 503, description = "The request did not finish in time. The error says how many messages it has affected."),
 ))]
 pub(super) async fn retry_dead_letters(call: &mut Call) -> Reply<AffectedMessages> {
@@ -171,7 +171,6 @@ pub(super) async fn retry_dead_letters(call: &mut Call) -> Reply<AffectedMessage
 #[utoipa::path(post, path = "/api/v1/connectors/{name}/dead-letters/drop", params(NameInPath), request_body = DeadLetterRange, responses(
     (status = 200, description = "The messages were deleted.", body = AffectedMessages),
     (status = 404, description = "There is no connector with this name."),
-    (status = 409, description = "The cluster is below feature level 5."),
     (status = 503, description = "The request did not finish in time. The error says how many messages it has affected."),
 ))]
 pub(super) async fn drop_dead_letters(call: &mut Call) -> Reply<AffectedMessages> {
@@ -182,7 +181,7 @@ pub(super) async fn drop_dead_letters(call: &mut Call) -> Reply<AffectedMessages
 #[utoipa::path(post, path = "/api/v1/connectors/{name}/skip", params(NameInPath), request_body = SkipRequest, responses(
     (status = 200, description = "The message was skipped, unless the queue was empty.", body = AffectedMessages),
     (status = 404, description = "There is no connector with this name."),
-    (status = 409, description = "The dead letters are full, or the cluster is below feature level 5."),
+    (status = 409, description = "The dead letters are full."),
     (status = 503, description = "The request did not finish in time. The error says how many messages it has affected."),
 ))]
 pub(super) async fn skip_message(call: &mut Call) -> Reply<AffectedMessages> {

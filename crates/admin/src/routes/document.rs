@@ -10,8 +10,8 @@ use utoipa::OpenApi as _;
 use super::table::{Access, Handlers, ROUTES, Route};
 use crate::auth::{COOKIE_PREFIX, role_name};
 
-const DESCRIPTION: &str = "The admin API of zwerm. Within version 1, routes, fields and enumeration values are only \
-    added, and clients must ignore what they do not know. A protected operation requires a token or a session with at \
+const DESCRIPTION: &str = "The admin API of zwerm. A release can add routes, fields and enumeration values, \
+    and clients must ignore what they do not know. A protected operation requires a token or a session with at \
     least the role in `x-role`: `read`, `operate` or `admin`. If `http.token_file` is not set, programs on the node's \
     own host have the role `admin` without a token.";
 
@@ -71,7 +71,7 @@ fn add_errors(operation: &mut Value, route: &Route) {
         if route.publishes() { ", and the size that a message of `mqtt.max_packet_size` needs" } else { "" };
     let too_large = format!("The request body exceeds {} bytes{also}.", max_bytes.unwrap_or_default());
     let common = [
-        ("400", is_protected || max_bytes.is_some(), "A parameter or the request body is invalid."),
+        ("400", route.path.starts_with("/api/"), "A parameter or the request body is invalid."),
         ("401", is_protected, "The token or the session is missing, invalid, expired or revoked."),
         (
             "403",

@@ -6,6 +6,7 @@ use zwerm_api_types::{Drain, DrainRequest, Leaving, Status, Verifying};
 
 use super::call::{Call, Reply};
 use crate::NodeOperation;
+use crate::rolling_upgrade::{AnyDrainRequest, with_old_names};
 
 /// The node in the path.
 #[derive(utoipa::IntoParams)]
@@ -28,32 +29,31 @@ async fn operate(call: &mut Call, operation: NodeOperation) -> Reply<Value> {
 /// Returns what `GET /api/v1/status` returns on the named node.
 #[utoipa::path(get, path = "/api/v1/nodes/{node}/status", params(NodeInPath), responses(
     (status = 200, description = "The status.", body = Status),
-    (status = 400, description = "A parameter is invalid."),
     (status = 404, description = "No member of the cluster has this name or ID."),
 ))]
-pub(super) async fn node_status(call: &Call) -> Reply<Status> {
+pub(super) async fn node_status(call: &Call) -> Reply<Value> {
     call.no_query()?;
     let node = call.path_parameter()?;
     let _permit = call.shared.public_calls.acquire().await;
-    Ok(Json(call.node().cluster.node_status(node).await?))
+    Ok(Json(with_old_names(&call.node().cluster.node_status(node).await?)))
 }
 
 /// Starts to move the clients and Raft leaderships of a node to other nodes.
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/drain", params(NodeInPath), request_body = Option<DrainRequest>, responses(
     (status = 200, description = "The node is draining.", body = Drain),
     (status = 404, description = "No member of the cluster has this name or ID."),
-    (status = 409, description = "The node runs an older version, or no other node is up and `force` is not set."),
+    (status = 409, description = "No other node is up and `force` is not set."),
 ))]
 pub(super) async fn drain_node(call: &mut Call) -> Reply<Value> {
-    let request = if call.body.is_empty() { DrainRequest::default() } else { call.json()? };
-    operate(call, NodeOperation::Drain(request)).await
+    let request = if call.body.is_empty() { AnyDrainRequest::default() } else { call.json()? };
+    operate(call, NodeOperation::Drain(request.into())).await
 }
 
 /// Cancels the drain of a node.
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/undrain", params(NodeInPath), responses(
     (status = 200, description = "The node accepts clients again.", body = Drain),
     (status = 404, description = "No member of the cluster has this name or ID."),
-    (status = 409, description = "The node runs an older version, or is shutting down."),
+    (status = 409, description = "The node is shutting down."),
 ))]
 pub(super) async fn undrain_node(call: &mut Call) -> Reply<Value> {
     operate(call, NodeOperation::Undrain).await
@@ -63,7 +63,6 @@ pub(super) async fn undrain_node(call: &mut Call) -> Reply<Value> {
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/verify", params(NodeInPath), responses(
     (status = 200, description = "The scrub pass was requested.", body = Verifying),
     (status = 404, description = "No member of the cluster has this name or ID."),
-    (status = 409, description = "The node runs an older version."),
 ))]
 pub(super) async fn verify_node(call: &mut Call) -> Reply<Value> {
     operate(call, NodeOperation::Verify).await
@@ -73,7 +72,7 @@ pub(super) async fn verify_node(call: &mut Call) -> Reply<Value> {
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/leave", params(NodeInPath), responses(
     (status = 200, description = "The node is leaving.", body = Leaving),
     (status = 404, description = "No member of the cluster has this name or ID."),
-    (status = 409, description = "The node runs an older version, or too few of the other nodes are up."),
+    (status = 409, description = "No other node would remain, or too few of the other nodes are up."),
 ))]
 pub(super) async fn leave_node(call: &mut Call) -> Reply<Value> {
     operate(call, NodeOperation::Leave).await

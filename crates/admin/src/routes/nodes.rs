@@ -35,6 +35,7 @@ fn concerns_this_node(call: &mut Call) {
 ))]
 pub(super) async fn drain(call: &mut Call) -> Reply<Drain> {
     concerns_this_node(call);
+    call.no_query()?;
     let request = if call.body.is_empty() { DrainRequest::default() } else { call.json()? };
     Ok(Json(call.node().control.drain(request).await?))
 }
@@ -46,6 +47,7 @@ pub(super) async fn drain(call: &mut Call) -> Reply<Drain> {
 ))]
 pub(super) async fn undrain(call: &mut Call) -> Reply<Drain> {
     concerns_this_node(call);
+    call.no_query()?;
     Ok(Json(call.node().control.undrain().await?))
 }
 
@@ -57,6 +59,7 @@ pub(super) async fn undrain(call: &mut Call) -> Reply<Drain> {
 ))]
 pub(super) async fn verify(call: &mut Call) -> Reply<Verifying> {
     concerns_this_node(call);
+    call.no_query()?;
     Ok(Json(call.node().control.verify().await?))
 }
 
@@ -69,6 +72,7 @@ pub(super) async fn verify(call: &mut Call) -> Reply<Verifying> {
 ))]
 pub(super) async fn leave(call: &mut Call) -> Reply<Leaving> {
     concerns_this_node(call);
+    call.no_query()?;
     Ok(Json(call.node().control.leave().await?))
 }
 
@@ -80,6 +84,7 @@ pub(super) async fn leave(call: &mut Call) -> Reply<Leaving> {
     (status = 409, description = "The node is up or is not a member, or too few of the other nodes are up."),
 ))]
 pub(super) async fn remove(call: &mut Call) -> Reply<Leaving> {
+    call.no_query()?;
     let request: RemoveRequest = call.json()?;
     call.object = Some(request.node.to_string());
     Ok(Json(call.node().control.remove(request).await?))
@@ -111,9 +116,10 @@ pub(super) async fn set_log_level(call: &mut Call) -> Reply<Page<NodeLogLevel>> 
 /// Replicas are added or removed one at a time. Returns without waiting for completion.
 #[utoipa::path(post, path = "/api/v1/cluster/replicas", request_body = Replicas, responses(
     (status = 200, description = "The new replication factor was committed.", body = Replicas),
-    (status = 409, description = "The replica count is invalid, or a node runs a version that does not support the change."),
+    (status = 409, description = "The replica count is invalid."),
 ))]
 pub(super) async fn set_replicas(call: &mut Call) -> Reply<Replicas> {
+    call.no_query()?;
     let request: Replicas = call.json()?;
     call.object = Some(format!("{} replicas", request.replicas));
     Ok(Json(call.node().control.set_replicas(request).await?))
@@ -129,6 +135,7 @@ pub(super) async fn set_replicas(call: &mut Call) -> Reply<Replicas> {
     (status = 503, description = "Not all shards could be paused, for example during an election. A retry may succeed."),
 ))]
 pub(super) async fn backup(call: &Call) -> Result<Response, ApiError> {
+    call.no_query()?;
     let body = Body::from_stream(call.node().control.backup().await?.map(Ok::<_, Infallible>));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }

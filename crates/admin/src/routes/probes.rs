@@ -1,12 +1,17 @@
 //! The routes that report the state of this node to anyone, without calling other nodes.
+//!
+//! The probes and `/metrics` ignore query parameters, because load balancers and scrapers can add their own.
 
 use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use serde_json::Value;
 use zwerm_api_types::{Readiness, Status};
 
-use super::call::Call;
+use super::call::{Call, Reply};
 use crate::Exposition;
+use crate::error::ApiError;
+use crate::rolling_upgrade::with_old_names;
 
 /// The output of [`generate_openapi`](crate::generate_openapi), which a test keeps current.
 const OPENAPI: &str = include_str!("../openapi.json");
@@ -40,16 +45,18 @@ pub(super) async fn metrics(call: &Call) -> Response {
 
 /// Returns this node's view of the nodes, Raft groups, sessions and rates.
 #[utoipa::path(get, path = "/api/v1/status", responses((status = 200, description = "The status.", body = Status)))]
-pub(super) async fn status(call: &Call) -> Json<Status> {
+pub(super) async fn status(call: &Call) -> Reply<Value> {
+    call.no_query()?;
     let known = call.node().view.status();
     let rates = call.shared.rates.lock().rates();
-    Json(Status { known, rates })
+    Ok(Json(with_old_names(&Status { known, rates })))
 }
 
 /// Returns this OpenAPI document.
 #[utoipa::path(get, path = "/api/v1/openapi.json", responses(
     (status = 200, description = "An OpenAPI 3.1 document.", body = Object, content_type = "application/json"),
 ))]
-pub(super) async fn openapi(_: &Call) -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], OPENAPI).into_response()
+pub(super) async fn openapi(call: &Call) -> Result<Response, ApiError> {
+    call.no_query()?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], OPENAPI).into_response())
 }

@@ -90,5 +90,6 @@ struct FetchedSocket {
     (status = 503, description = "The outcome is unknown. A retry may succeed, but may execute the command twice."),
 ))]
 pub(super) async fn socketio_command(call: &Call) -> Reply<Box<RawValue>> {
+    call.no_query()?;
     Ok(Json(call.node().sockets.execute(call.body.clone()).await?))
 }

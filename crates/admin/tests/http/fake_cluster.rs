@@ -58,7 +58,10 @@ fn message() -> Value {
 }
 
 fn whole_message() -> Value {
-    with(message(), json!({ "properties": {}, "payload": { "text": "on", "truncated": false } }))
+    with(
+        message(),
+        json!({ "properties": {}, "properties_truncated": false, "payload": { "text": "on", "truncated": false } }),
+    )
 }
 
 fn alarm() -> Value {
@@ -114,7 +117,7 @@ impl ClusterView for FakeCluster {
     }
 
     fn events(&self, id: String) -> ControlFuture<'_, Page<ClientEvent>> {
-        self.reply((id,), page(&json!({ "at_ms": 1, "node": "node-1", "kind": "taken_over", "detail": "d" })))
+        self.reply((id,), page(&json!({ "at_ms": 1, "node": "node-1", "kind": "taken_over", "cause": "other", "detail": "d" })))
     }
 
     fn why(&self, id: String, query: WhyQuery) -> ControlFuture<'_, Explanation> {

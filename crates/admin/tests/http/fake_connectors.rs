@@ -36,11 +36,12 @@ fn row() -> Value {
         "since_ms": 1, "remote": "db:5432", "lag_messages": 2, "queue_usage": 0.5, "delivered": 3, "filtered": 4,
         "received": 0, "skipped": { "too_large": 1 }, "events": {}, "recent_errors": [{ "at_ms": 1, "message": "m" }],
         "recent_skipped": [{ "at_ms": 1, "topic": "a", "reason": "too_large", "detail": "d" }],
+        "unconfirmed": 0, "retained_conflicts": [],
     });
     json!({
         "name": "spare", "type": "postgres", "state": "retrying", "definition": { "name": "spare", "headers": { "a": "hunter2" } },
         "changed_ms": 1, "lag_messages": 2, "workers": [worker], "missing_files": [{ "node": node(), "problem": "p" }],
-        "missing": [],
+        "missing": [], "dead_letters": 0, "not_queued": 0,
     })
 }
 

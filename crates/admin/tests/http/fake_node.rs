@@ -48,7 +48,7 @@ pub(crate) fn status() -> NodeStatus {
             cluster_addr: "127.0.0.1:7100".into(),
             mqtt_addr: "127.0.0.1:1883".into(),
             http_addr: "127.0.0.1:8080".into(),
-            http_url: Some("http://127.0.0.1:8080".into()),
+            http_url: "http://127.0.0.1:8080".into(),
         }],
         groups: vec![GroupRow {
             group: "shard-0".into(),
@@ -203,7 +203,7 @@ impl NodeAccess for FakeNode {
             refused_publish: "drop".into(),
             wide_subscriptions: "refuse".into(),
             client_ids: "owned".into(),
-            unverified_names: Some("admit".into()),
+            unverified_names: "admit".into(),
         };
         let roles = vec![RoleRow {
             name: "plant".into(),

@@ -42,14 +42,12 @@ async fn an_invalid_parameter_is_named_with_the_cause() {
 }
 
 #[tokio::test]
-async fn only_released_routes_ignore_unknown_parameters() {
+async fn only_probes_and_metrics_ignore_unknown_parameters() {
     let node = start().await;
-    let released = crate::released::document();
     for mut sample in samples() {
         sample.target += if sample.target.contains('?') { "&nonsense=1" } else { "?nonsense=1" };
         let reply = sample.send(&node, &[]).await;
-        let was_added_later = ["/api/v1/node/verify", "/api/v1/client/delete"].contains(&sample.route);
-        if released["paths"][sample.route].is_object() || was_added_later {
+        if ["/healthz", "/readyz", "/metrics"].contains(&sample.route) {
             assert_eq!(reply.status, sample.success(), "{sample:?}");
         } else {
             reply.assert_error(400, "unknown query parameter `nonsense`");

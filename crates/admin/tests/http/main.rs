@@ -18,6 +18,7 @@ mod operations;
 mod probes;
 mod released;
 mod roles;
+mod rolling_upgrade;
 mod routes;
 mod schema;
 mod server;

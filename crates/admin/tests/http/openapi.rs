@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use zwerm_admin::generate_openapi;
 
+use crate::rolling_upgrade::remove_old_names;
 use crate::routes::samples;
 use crate::schema::{members, validate};
 use crate::server::{ADMIN, READER, start, start_with_token_file};
@@ -81,7 +82,9 @@ async fn requests_and_responses_conform_to_the_document() {
                 reply.status
             );
             for line in reply.text.lines().filter(|_| kind.ends_with("json")) {
-                validate(&document, schema, &serde_json::from_str(line).unwrap(), sample.route).unwrap();
+                let mut body = serde_json::from_str(line).unwrap();
+                remove_old_names(sample.route, &mut body);
+                validate(&document, schema, &body, sample.route).unwrap();
             }
         }
     }
@@ -99,12 +102,8 @@ fn the_validator_rejects_missing_unknown_and_mistyped_fields() {
             "",
         )
     };
-    assert_eq!(check(r#"{"all":1,"unavailable":0,"standing_still":0,"one_failure_away":0}"#), Ok(()));
-    for wrong in [
-        r#""unavailable":0"#,
-        r#""unavailable":0,"standing_still":"0""#,
-        r#""unavailable":0,"standing_still":0,"x":0"#,
-    ] {
-        assert!(check(&format!(r#"{{"all":1,{wrong},"one_failure_away":0}}"#)).is_err(), "{wrong}");
+    assert_eq!(check(r#"{"all":1,"unavailable":0,"one_failure_away":0}"#), Ok(()));
+    for wrong in [r#""all":1"#, r#""all":1,"unavailable":"0""#, r#""all":1,"unavailable":0,"x":0"#] {
+        assert!(check(&format!(r#"{{{wrong},"one_failure_away":0}}"#)).is_err(), "{wrong}");
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use hyper::StatusCode;
-use zwerm_api_types::{Drain, DrainRequest};
 
 use crate::server::{start, start_with_token_file};
 
@@ -55,14 +54,6 @@ async fn socketio_command_api_requires_write_access() {
     node.stop().await;
 }
 
-#[test]
-fn drain_messages_are_compatible_with_nodes_that_have_only_the_deprecated_field() {
-    let request = serde_json::to_string(&DrainRequest { permanent: true, force: false }).unwrap();
-    assert_eq!(request, r#"{"for_good":true,"force":false}"#);
-    let response = r#"{"state":"drained","for_good":true,"clients_left":0,"groups_led":0}"#;
-    assert!(serde_json::from_str::<Drain>(response).unwrap().permanent);
-}
-
 #[tokio::test]
 async fn drain_honors_its_options_or_fails_with_a_reason() {
     let node = start().await;
@@ -80,7 +71,7 @@ async fn drain_honors_its_options_or_fails_with_a_reason() {
     assert_eq!(code, StatusCode::OK);
     let (code, reply) = node.post("/api/v1/node/undrain", &[], "").await;
     assert_eq!((code, &reply["error"]), (StatusCode::SERVICE_UNAVAILABLE, &"not now".into()));
-    for invalid in [r#"{"forgood":true}"#, "{", "1", r#"{"force":1}"#] {
+    for invalid in [r#"{"for_good":true}"#, "{", "1", r#"{"force":1}"#] {
         let (code, reply) = node.post("/api/v1/node/drain", &[], invalid).await;
         assert_eq!(code, StatusCode::BAD_REQUEST, "{invalid}");
         assert!(reply["error"].as_str().unwrap().starts_with("invalid request body: "), "{reply}");

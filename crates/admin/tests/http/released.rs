@@ -1,4 +1,4 @@
-//! Compares the OpenAPI document with those of the releases: nothing was removed, and no input became required.
+//! Compares the OpenAPI document with that of the previous release: nothing was removed, and no input became required.
 
 use std::collections::BTreeSet;
 
@@ -7,21 +7,8 @@ use zwerm_admin::generate_openapi;
 
 use crate::schema::{elements, members, resolve, types};
 
-/// Returns the document of release 0.2.0.
-pub(crate) fn document() -> Value {
-    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.2.0.json")).unwrap()
-}
-
-fn document_of_0_3_0() -> Value {
-    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.3.0.json")).unwrap()
-}
-
-fn document_of_0_4_0() -> Value {
-    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.4.0.json")).unwrap()
-}
-
-fn document_of_0_5_0() -> Value {
-    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.5.0.json")).unwrap()
+fn previous_document() -> Value {
+    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.6.0.json")).unwrap()
 }
 
 /// What a document states, in a form that does not depend on the names or the composition of its schemas.
@@ -90,10 +77,11 @@ impl Facts {
                 .filter(|value| value.is_string())
                 .map(|value| format!("{at} = {value}")),
         );
+        // The manual does not use the deprecated fields, so a release may remove them.
+        let is_current = |name: &str| schema["properties"][name]["deprecated"] != true;
         if is_certain {
-            self.required.extend(
-                elements(&schema["required"]).filter_map(Value::as_str).map(|name| format!("{at}.{name}")),
-            );
+            let required = elements(&schema["required"]).filter_map(Value::as_str);
+            self.required.extend(required.filter(|name| is_current(name)).map(|name| format!("{at}.{name}")));
         }
         if schema["additionalProperties"] == false {
             self.closed.insert(at.to_owned());
@@ -103,6 +91,7 @@ impl Facts {
             .for_each(|one| self.add(document, one, at, is_certain && alternatives == 1));
         elements(&schema["allOf"]).for_each(|part| self.add(document, part, at, is_certain));
         members(&schema["properties"])
+            .filter(|(name, _)| is_current(name))
             .for_each(|(name, inner)| self.add(document, inner, &format!("{at}.{name}"), true));
         if let Some(items) = schema.get("items") {
             self.add(document, items, &format!("{at}[]"), true);
@@ -119,11 +108,20 @@ fn incompatibilities(old: &Value, new: &Value) -> Vec<String> {
         let parent = at.rsplit_once(['.', ' ']).map_or("", |(parent, _)| parent);
         old.existing.contains(parent)
     };
-    let removed = old.existing.difference(&new.existing).map(|at| format!("removed: {at}"));
+    // A program also keeps working if a field is never `null` any more, or if an operation has lost a way to fail.
+    let is_obsolete = |at: &&String| {
+        let conflict = at.split_once(" response 409 ").map(|(operation, _)| operation);
+        (!is_input(at) && at.ends_with(": null"))
+            || conflict.is_some_and(|operation| {
+                !new.existing.contains(&format!("{operation} response 409 application/json"))
+            })
+    };
+    let removed = old.existing.difference(&new.existing).filter(|at| !is_obsolete(at));
     let required = new.required.difference(&old.required).filter(is_input).filter(has_old_parent);
-    let optional = old.required.difference(&new.required).filter(|at| !is_input(at));
+    let optional = old.required.difference(&new.required).filter(|at| !is_input(at) && !is_obsolete(at));
     let closed = new.closed.iter().filter(|at| !is_input(at));
     removed
+        .map(|at| format!("removed: {at}"))
         .chain(required.map(|at| format!("now required: {at}")))
         .chain(optional.map(|at| format!("now optional: {at}")))
         .chain(closed.map(|at| format!("cannot gain fields: {at}")))
@@ -132,16 +130,8 @@ fn incompatibilities(old: &Value, new: &Value) -> Vec<String> {
 
 #[test]
 fn nothing_was_removed_and_no_input_became_required() {
-    let current = generate_openapi().unwrap();
-    for (version, released) in [
-        ("0.2.0", document()),
-        ("0.3.0", document_of_0_3_0()),
-        ("0.4.0", document_of_0_4_0()),
-        ("0.5.0", document_of_0_5_0()),
-    ] {
-        let found = incompatibilities(&released, &current);
-        assert!(found.is_empty(), "incompatible with {version}:\n{}", found.join("\n"));
-    }
+    let found = incompatibilities(&previous_document(), &generate_openapi().unwrap());
+    assert!(found.is_empty(), "incompatible with the previous release:\n{}", found.join("\n"));
 }
 
 #[test]
@@ -151,7 +141,7 @@ fn the_comparison_detects_incompatible_changes() {
     let schemas = &mut changed["components"]["schemas"];
     schemas["Leaving"] = json!({ "type": "object", "additionalProperties": false });
     schemas["DrainRequest"]["required"] = json!(["force"]);
-    let found = incompatibilities(&document(), &changed);
+    let found = incompatibilities(&previous_document(), &changed);
     for expected in [
         "removed: get /metrics request",
         "removed: post /api/v1/node/leave response 200 application/json.node",

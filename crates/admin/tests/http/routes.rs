@@ -44,7 +44,7 @@ GET    /api/v1/access/refusals                  read
 POST   /api/v1/access/test                      read     {"action":"publish","topic":"a"}
 POST   /api/v1/access/change                    operate  {"changes":[{"add_ban":{"on":{"user":"a"}}}]}
 POST   /api/v1/access/cache/clear               operate
-POST   /api/v1/node/drain                       operate  {"for_good":true}
+POST   /api/v1/node/drain                       operate  {"permanent":true}
 POST   /api/v1/node/undrain                     operate
 POST   /api/v1/node/verify                      operate
 POST   /api/v1/client/delete                    operate  {"client_id":"pump"}

@@ -26,7 +26,7 @@ impl ConnectionMonitor<'_> {
     pub fn connected(&self, info: ConnectionInfo, is_resumed: bool) {
         self.mailbox.activity().describe(info);
         let session = match info.session_expiry {
-            _ if is_resumed => ClientEvent::RESUMED,
+            _ if is_resumed => "resumed its session",
             0 => "new clean session",
             _ => "new persistent session",
         };

@@ -87,10 +87,10 @@ class Replay {
     });
     this.messages += step.messages;
     this.skipped += step.skipped;
-    this.expired += step.expired ?? 0;
+    this.expired += step.expired;
     this.inDoubt += step.in_doubt;
     this.truncated ||= step.truncated;
-    for (const warning of step.warnings ?? []) this.warnings.add(warning);
+    for (const warning of step.warnings) this.warnings.add(warning);
     this.start ||= step.start;
     this.lastStep = step;
     this.request = { ...this.request, from: step.last, until: step.end };

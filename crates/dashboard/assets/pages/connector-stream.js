@@ -30,14 +30,14 @@ const ORDERS = [
  * @param {Api.StreamStatus} stream
  */
 export function streamSummary(connector, stream) {
-  const { state, workers, paused_reason: reason, not_queued: notQueued = 0 } = connector;
+  const { state, workers, paused_reason: reason, not_queued: notQueued } = connector;
   const { messages, bytes: size, oldest_ms: oldest } = stream.usage;
   const dropped = sum(workers.map((worker) => worker.dropped ?? 0));
   const lost = [
     { label: "Dropped", value: count(dropped), note: "Too large, or removed from a full disk", alert: dropped > 0 },
     { label: "Not stored", value: count(notQueued), note: "With QoS 0, under overload", alert: notQueued > 0 },
   ];
-  // Older versions have stored a reason that asks for secret files, which a stream does not have.
+  // A stored reason from a restore can ask for secret files, which a stream does not have.
   const cause = reason?.replace(/^(restored from a backup); provide its secret files.*/, "$1");
   return [
     state === "paused" &&

@@ -94,7 +94,7 @@ function connectorTable(connectors) {
       // Unlike the number of skipped messages, this one survives a restart.
       connectors.some((connector) => connector.dead_letters) && [
         "Dead letters",
-        (connector) => emphasized(connector.dead_letters ?? 0),
+        (connector) => emphasized(connector.dead_letters),
         "number",
       ],
     ],

@@ -46,8 +46,6 @@ async function wholePayload(message) {
     const content = bytesOf(payload);
     parts.push(content);
     offset += content.length;
-    // A node of an older version ignores the offset.
-    if (offset > message.size) throw new Error("The node cannot send the rest of the payload.");
   }
   return new Blob(parts, { type: BINARY });
 }

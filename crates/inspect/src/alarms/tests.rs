@@ -35,7 +35,7 @@ pub(crate) fn member(id: u64) -> NodeRow {
         cluster_addr: String::new(),
         mqtt_addr: String::new(),
         http_addr: String::new(),
-        http_url: None,
+        http_url: String::new(),
     }
 }
 

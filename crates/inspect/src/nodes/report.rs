@@ -24,6 +24,7 @@ use crate::alarms::kinds::{
 /// What one node says about itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Answer {
+    #[serde(serialize_with = "zwerm_admin::serialize_with_old_names")]
     pub(super) status: NodeStatus,
     pub(super) figures: Figures,
 }

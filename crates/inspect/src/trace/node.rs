@@ -27,11 +27,8 @@ pub(crate) struct NodeTrace {
     pub(super) network: Option<String>,
     pub(super) seconds: u32,
     pub(super) with_payload: bool,
-    /// Older nodes ignore it, and mark their excerpts as truncated.
-    #[serde(default)]
     pub(super) long_payloads: bool,
     pub(super) published_only: bool,
-    #[serde(default)]
     pub(super) with_rejected: bool,
     pub(super) max_rate: u32,
 }

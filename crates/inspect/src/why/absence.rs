@@ -12,7 +12,6 @@ use super::session::{
     expiry_ms,
 };
 use super::wording::duration;
-use crate::released_causes::cause_of;
 
 /// A client that connects within this time after a node has returned may have been waiting for it.
 const RECONNECT_MS: u64 = 60_000;
@@ -31,7 +30,7 @@ fn is_connect(event: &ClientEvent) -> bool {
 }
 
 fn is_resumption(event: &ClientEvent) -> bool {
-    cause_of(event) == EventCause::SessionResumed
+    event.cause == EventCause::SessionResumed
 }
 
 /// Reports the latest deletion of a session, by an operator or by a clean start.

@@ -52,7 +52,7 @@ pub(super) fn check(facts: &Facts, client: &ClientRow) -> Finding {
     };
     Finding::new(weight, Cause::AclDenied, summary)
         .detail(format!("The ACL does not allow {who} to receive the topic ({reason}).{caveat}"))
-        .remedy(remedy(facts, "subscribe", decision.source()))
+        .remedy(remedy(facts, "subscribe", decision.source))
 }
 
 /// Reports that the authorization service has not answered `question`.

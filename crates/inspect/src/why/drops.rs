@@ -10,7 +10,6 @@ use zwerm_broker::{AclDenial, QueueLoss};
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::{count, list, number, quote};
-use crate::released_causes::cause_of;
 
 /// A reason for which a connection drops messages.
 struct Reason {
@@ -110,7 +109,7 @@ fn dropped(facts: &Facts, reason: &Reason) -> Option<Finding> {
     let connection = facts.subscriber.connection();
     let drops =
         connection.and_then(|connection| connection.drops.iter().find(|drops| drops.reason == reason.name));
-    let is_drop = |event: &&ClientEvent| cause_of(event) == reason.event;
+    let is_drop = |event: &&ClientEvent| event.cause == reason.event;
     let events = facts.subscriber.events.iter().filter(is_drop);
     let known = events.filter_map(|event| Some((event.at_ms, event.topic.as_deref()?)));
     let known = known.chain(drops.map(|drops| (drops.last_ms, drops.last_topic.as_str())));

@@ -13,7 +13,6 @@ use super::stream::is_meant_for;
 use crate::events::MAX_EVENTS;
 use crate::local::Local;
 use crate::query::Query;
-use crate::released_causes::{infer_role_limit, infer_source};
 
 /// How long the authorization service may take. The rest of the evidence must still arrive within the query's timeout.
 const DECISION_TIMEOUT: Duration = Duration::from_millis(1_200);
@@ -28,7 +27,6 @@ pub(crate) struct FindEvidence {
 
 /// What one node knows.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct Evidence {
     /// Whether the subscriber may receive the topic, if it is connected to the node.
     pub(super) receive: Option<Decision>,
@@ -112,22 +110,14 @@ pub(super) struct Decision {
     pub(super) user: Option<String>,
     pub(super) is_allowed: bool,
     /// Whether the authorization service failed to decide. The reason then says why.
-    #[serde(default)]
     pub(super) is_undecided: bool,
     pub(super) reason: String,
-    /// Nodes before 0.5.0 omit it.
-    pub(super) source: Option<Source>,
-}
-
-impl Decision {
-    pub(super) fn source(&self) -> Source {
-        self.source.unwrap_or_else(|| infer_source(&self.reason))
-    }
+    pub(super) source: Source,
 }
 
 impl From<AclDecision> for Decision {
     fn from(AclDecision { user, is_allowed, is_undecided, reason, source }: AclDecision) -> Self {
-        Self { user, is_allowed, is_undecided, reason, source: Some(source.into()) }
+        Self { user, is_allowed, is_undecided, reason, source: source.into() }
     }
 }
 
@@ -146,14 +136,8 @@ pub(super) struct FilterNote {
     pub(super) filter: String,
     /// Why the filter was rejected, if it was.
     pub(super) rejection: Option<String>,
-    /// Whether a limit of a role may have rejected it. Nodes before 0.5.0 omit it.
-    pub(super) is_role_limit: Option<bool>,
-}
-
-impl FilterNote {
-    pub(super) fn is_role_limit(&self) -> bool {
-        self.is_role_limit.unwrap_or_else(|| self.rejection.as_deref().is_some_and(infer_role_limit))
-    }
+    /// Whether a limit of a role may have rejected it.
+    pub(super) is_role_limit: bool,
 }
 
 /// An operation that the ACL denied or the node rejected. Later ones are greater.
@@ -164,13 +148,13 @@ pub(super) struct Denial {
     /// The topic or filter.
     pub(super) topic: String,
     pub(super) reason: String,
-    /// Nodes before 0.5.0 omit it, and a rejection has none.
+    /// The source of the deciding rule. A rejection has none.
     pub(super) source: Option<Source>,
 }
 
 impl Denial {
     pub(super) fn source(&self) -> Source {
-        self.source.unwrap_or_else(|| infer_source(&self.reason))
+        self.source.unwrap_or(Source::Policy)
     }
 }
 
@@ -251,7 +235,7 @@ async fn decide(decision: impl Future<Output = Option<AclDecision>>) -> Option<D
             is_allowed: false,
             is_undecided: true,
             reason,
-            source: Some(Source::Service),
+            source: Source::Service,
         });
     };
     decision.map(Decision::from)
@@ -330,9 +314,7 @@ fn filter_notes(local: &Local, id: &str, topic: &TopicName) -> Vec<FilterNote> {
             at_ms: local.time_of(note.at),
             filter: note.filter,
             rejection: rejection.map(Into::into),
-            is_role_limit: Some(
-                is_limited && note.outcome == FilterOutcome::Rejected(ReasonCode::QuotaExceeded),
-            ),
+            is_role_limit: is_limited && note.outcome == FilterOutcome::Rejected(ReasonCode::QuotaExceeded),
         }
     };
     notes.into_iter().map(describe).collect()

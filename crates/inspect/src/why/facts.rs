@@ -10,7 +10,6 @@ use zwerm_wire::{TopicFilter, TopicName};
 use super::evidence::{ControlTopic, Decision, Denial, FilterNote, QueueOverflow};
 use super::question::mount_of;
 use super::wording;
-use crate::released_causes::cause_of;
 
 /// For how long a past event, such as a drop, can be the answer. Older ones are only mentioned.
 const RECENT_MS: u64 = 3_600_000;
@@ -156,7 +155,7 @@ impl Party {
 
     /// Returns its latest event with this cause.
     pub(super) fn last_event(&self, cause: EventCause) -> Option<&ClientEvent> {
-        self.events.iter().rfind(|event| cause_of(event) == cause)
+        self.events.iter().rfind(|event| event.cause == cause)
     }
 
     /// Returns the rejection of its latest attempt to connect, if that attempt failed.

@@ -141,12 +141,7 @@ async fn withholds_acks(local: &Arc<Local>, client: &ClientRow) -> bool {
     tokio::time::sleep(ACK_WATCH).await;
     let query = Connections { client_ids: vec![client.id.clone()], with_subscriptions: false };
     ask(local, node.id, query).await.unwrap_or_default().iter().any(|live| {
-        if let Some((now, then)) = live.connection.messages_acknowledged.zip(before.messages_acknowledged) {
-            return now == then && live.connection.in_flight > 0;
-        }
-        // Nodes before 0.5.0 do not count acknowledgments.
-        let sent = live.connection.messages_out.saturating_sub(before.messages_out);
-        u64::from(live.connection.in_flight) == u64::from(before.in_flight) + sent
+        live.connection.messages_acknowledged == before.messages_acknowledged && live.connection.in_flight > 0
     })
 }
 

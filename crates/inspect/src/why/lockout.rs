@@ -7,10 +7,9 @@ use super::authorization::REPAIR_THE_BACKEND;
 use super::facts::{ActiveBan, BlockedUser, Facts, Party};
 use super::finding::{Finding, Weight};
 use super::wording::{argument, duration, quote};
-use crate::released_causes::cause_of;
 
 pub(super) fn is_connection_limit(event: &ClientEvent) -> bool {
-    matches!(cause_of(event), EventCause::ConnectionLimit | EventCause::TenantLimit)
+    matches!(event.cause, EventCause::ConnectionLimit | EventCause::TenantLimit)
 }
 
 /// `who` is the subject of the sentences.
@@ -27,7 +26,7 @@ fn turned_away(facts: &Facts, who: &str, party: &Party) -> Option<Finding> {
         return None;
     }
     let event = party.last_end().into_iter().chain(party.rejection()).max_by_key(|event| event.at_ms)?;
-    let (cause, remedy) = match cause_of(event) {
+    let (cause, remedy) = match event.cause {
         EventCause::CertificateRevoked => (
             Cause::CertificateRevoked,
             "Give the client a new certificate. Its later attempts fail in the TLS handshake, before it sends its ID, so \

@@ -10,7 +10,6 @@ use super::finding::{Finding, Weight};
 use super::question::mount_of;
 use super::wording::{argument, count, duration, quote};
 use super::{authorization, connector, lockout, session};
-use crate::released_causes::cause_of;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -75,7 +74,7 @@ fn connected(facts: &Facts, publisher: &Party, client: &ClientRow) -> Finding {
             None if mount_of(&publisher.id).is_some_and(|mount| mount.strip(&facts.topic).is_none()) => {
                 "Publish from a client whose mount point includes the topic.".to_owned()
             }
-            None => authorization::remedy(facts, "publish", decision.source()),
+            None => authorization::remedy(facts, "publish", decision.source),
         };
         return Finding::new(Weight::Blocking, Cause::AclDenied, summary)
             .detail(format!(
@@ -210,10 +209,10 @@ fn delayed(facts: &Facts) -> Option<Finding> {
 fn interrupted(facts: &Facts, who: &str, publisher: &Party) -> Option<Finding> {
     let is_abnormal = |event: &&ClientEvent| {
         matches!(event.kind, ClientEventKind::Disconnected | ClientEventKind::TakenOver)
-            && cause_of(event) != EventCause::ClientDisconnect
+            && event.cause != EventCause::ClientDisconnect
             && facts.is_recent(event.at_ms)
     };
-    let is_oversized = |event: &ClientEvent| cause_of(event) == EventCause::PacketTooLarge;
+    let is_oversized = |event: &ClientEvent| event.cause == EventCause::PacketTooLarge;
     let ends = publisher.events.iter().filter(is_abnormal);
     let end = ends.max_by_key(|end| is_oversized(end)).filter(|_| !publisher.kind().is_socket())?;
     let ended = format!("{who} was disconnected {}.", session::circumstances(facts, end));

@@ -6,7 +6,6 @@ use super::facts::{Facts, Party, Session};
 use super::finding::{Finding, Weight};
 use super::lockout;
 use super::wording::{argument, count, duration};
-use crate::released_causes::cause_of;
 
 /// From this number of recent takeovers, two clients probably share the client ID.
 const MIN_FLAPPING_TAKEOVERS: usize = 3;
@@ -176,7 +175,7 @@ fn absent(facts: &Facts) -> Finding {
     let expired_ms =
         expiry_ms(end, expiry_s).filter(|expired_ms| *expired_ms <= facts.now_ms + CLOCK_TOLERANCE_MS);
     match expired_ms {
-        Some(_) if expiry_s == 0 && rejected.is_empty() && cause_of(end) == EventCause::ProtocolError => {
+        Some(_) if expiry_s == 0 && rejected.is_empty() && end.cause == EventCause::ProtocolError => {
             no_session(&format!(" {ended}")).remedy("Correct the packet that the client sends.")
         }
         Some(_) if expiry_s == 0 => {

@@ -176,7 +176,7 @@ fn rejected(facts: &Facts) -> Option<Finding> {
         note.rejection.as_ref()?
     );
     let finding = Finding::new(Weight::Blocking, Cause::SubscriptionRejected, summary);
-    if note.is_role_limit() {
+    if note.is_role_limit {
         return Some(finding.remedy(
             "Use fewer filters, or raise the limit with `zwerm ctl role set ROLE --max-subscriptions N` and reconnect \
              the client.",

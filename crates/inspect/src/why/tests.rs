@@ -51,7 +51,7 @@ fn party(id: &str, node: &str) -> Party {
         missing: Vec::new(),
     };
     let decision = Some(Decision {
-        source: Some(Source::Policy),
+        source: Source::Policy,
         user: Some("anna".into()),
         is_allowed: true,
         is_undecided: false,
@@ -169,15 +169,8 @@ impl Case {
         self.facts(|facts| facts.subscriber.events.push(event(kind, minutes, session_expiry_s)))
     }
 
-    /// Adds an event whose text does not reveal its cause.
     fn caused(self, kind: ClientEventKind, minutes: u64, cause: EventCause) -> Self {
-        let event = ClientEvent { cause: Some(cause), ..event(kind, minutes, None) };
-        self.facts(|facts| facts.subscriber.events.push(event))
-    }
-
-    /// Adds an event of a node before 0.5.0, which has only a text.
-    fn described(self, kind: ClientEventKind, minutes: u64, detail: &str) -> Self {
-        let event = ClientEvent { cause: None, detail: detail.into(), ..event(kind, minutes, None) };
+        let event = ClientEvent { cause: cause, ..event(kind, minutes, None) };
         self.facts(|facts| facts.subscriber.events.push(event))
     }
 
@@ -189,7 +182,7 @@ impl Case {
         self.facts(|facts| facts.subscriber.decision.as_mut().unwrap().is_allowed = false)
     }
 
-    fn denied_by(self, source: Option<Source>, reason: &str) -> Self {
+    fn denied_by(self, source: Source, reason: &str) -> Self {
         self.denied().facts(|facts| {
             let decision = facts.subscriber.decision.as_mut().unwrap();
             decision.source = source;
@@ -197,7 +190,7 @@ impl Case {
         })
     }
 
-    fn rejected_filter(self, is_role_limit: Option<bool>, rejection: &str) -> Self {
+    fn rejected_filter(self, is_role_limit: bool, rejection: &str) -> Self {
         let rejection = Some(rejection.into());
         let note = FilterNote { is_role_limit, at_ms: minutes_ago(4), filter: "plant/#".into(), rejection };
         self.filters(&[]).facts(|facts| facts.filter_notes.push(note))
@@ -278,7 +271,7 @@ fn event(kind: ClientEventKind, minutes: u64, session_expiry_s: Option<u32>) -> 
         at_ms: minutes_ago(minutes),
         node,
         kind,
-        cause: Some(EventCause::Other),
+        cause: EventCause::Other,
         detail,
         address: None,
         topic: None,
@@ -314,7 +307,7 @@ fn a_missing_session_is_explained_by_the_history() {
     absent().event(Disconnected, 3, Some(300)).gives(Failed, NoSession, "may have been deleted");
     absent().event(Disconnected, 3, Some(u32::MAX)).gives(Failed, NoSession, "may have been deleted");
     absent().caused(Dropped, 3, EventCause::SessionDeleted).gives(Failed, NoSession, "An operator deleted");
-    let violation = ClientEvent { cause: Some(EventCause::ProtocolError), ..event(Disconnected, 3, Some(0)) };
+    let violation = ClientEvent { cause: EventCause::ProtocolError, ..event(Disconnected, 3, Some(0)) };
     absent().facts(|facts| facts.subscriber.events.push(violation)).gives(
         Failed,
         NoSession,
@@ -495,8 +488,7 @@ fn drops_explain_more_than_a_backlog_if_they_concern_the_topic() {
         (EventCause::MessageTooLarge, Some(MessageTooLarge)),
         (EventCause::MessageUnencodable, None),
     ] {
-        let earlier =
-            ClientEvent { cause: Some(recorded), topic: Some(TOPIC.into()), ..event(Dropped, 9, None) };
+        let earlier = ClientEvent { cause: recorded, topic: Some(TOPIC.into()), ..event(Dropped, 9, None) };
         healthy().facts(|facts| facts.subscriber.events.push(earlier)).gives(
             Warning,
             cause,
@@ -595,7 +587,7 @@ fn a_retained_message_is_missed_only_if_it_precedes_every_subscription() {
                 expires_ms: None,
             });
             facts.filter_notes.push(FilterNote {
-                is_role_limit: Some(false),
+                is_role_limit: false,
                 at_ms: minutes_ago(4),
                 filter: "plant/#".into(),
                 rejection: None,
@@ -632,7 +624,7 @@ fn faults_of_the_cluster_are_linked_to_the_client() {
 #[test]
 fn the_history_and_the_user_of_a_publisher_are_checked() {
     let ended = |minutes, cause| {
-        let end = ClientEvent { cause: Some(cause), ..event(Disconnected, minutes, Some(0)) };
+        let end = ClientEvent { cause: cause, ..event(Disconnected, minutes, Some(0)) };
         healthy().publisher("sensor", |party| party.events.push(end))
     };
     ended(9, EventCause::Other).gives(Warning, Cause::PublisherDisconnected, "(the reason)");
@@ -662,7 +654,9 @@ fn mount_points_confine_both_clients_and_remedies_use_their_topics() {
 #[test]
 fn a_backend_that_fails_is_told_from_one_that_denies() {
     use Cause::{AclDenied, BackendUnavailable};
-    let denied_by = |source, reason: &str| healthy().denied_by(Some(source), reason);
+    let denied_by = |source, reason: &str| healthy().denied_by(source, reason);
+    denied_by(Source::Policy, "the reason").gives(Failed, AclDenied, "zwerm ctl role allow");
+    denied_by(Source::Login, "the reason").gives(Failed, AclDenied, "comes from the client's JWT");
     denied_by(Source::Database, "the reason").gives(Failed, AclDenied, "the rows in the database");
     denied_by(Source::Service, "the reason").gives(Failed, AclDenied, "the answer of the service");
     let undecided = |party: &mut Party| party.decision.as_mut().unwrap().is_undecided = true;
@@ -692,7 +686,7 @@ fn the_limits_of_roles_are_named() {
     };
     publishing(9.8).gives(Warning, Cause::RoleLimit, "10 messages per second");
     publishing(2.0).gives(Ok, None, "Nothing prevents");
-    let rejected = healthy().rejected_filter(Some(true), "the reason");
+    let rejected = healthy().rejected_filter(true, "the reason");
     rejected.gives(Failed, Cause::SubscriptionRejected, "--max-subscriptions");
 }
 
@@ -707,34 +701,6 @@ fn the_last_refusal_explains_a_client_until_it_is_back() {
         healthy().offline().caused(kind, 9, recorded).gives(Failed, cause, words);
         healthy().caused(kind, 9, recorded).gives(Ok, None, "Nothing prevents");
     }
-}
-
-#[test]
-fn the_texts_of_nodes_before_0_5_0_stand_in_for_causes() {
-    for (text, cause, words) in [
-        ("session_discarded: x", Cause::SessionDiscarded, "Clean Start discarded"),
-        ("session_deleted: x", Cause::SessionDeleted, "An operator deleted"),
-        ("purged: an operator removed 3 queued messages", Cause::QueuePurged, "ago: an operator removed 3"),
-    ] {
-        healthy().described(Dropped, 9, text).gives(Warning, cause, words);
-    }
-    for (kind, text, cause) in [
-        (Rejected, "the user has reached the max_connections limit of its role", Cause::RoleLimit),
-        (Rejected, "the authorization service (auth.http.acl_url) is unavailable", Cause::BackendUnavailable),
-        (Disconnected, "certificate revoked: serial number 07", Cause::CertificateRevoked),
-    ] {
-        healthy().offline().described(kind, 9, text).gives(Failed, cause, text);
-    }
-    for (reason, words) in [
-        ("role plant, rule 2", "zwerm ctl role allow"),
-        ("rule 1 of the token", "comes from the client's JWT"),
-        ("no ACL row allows it", "the rows in the database"),
-        ("the authorization service denies it", "the answer of the service"),
-    ] {
-        healthy().denied_by(None, reason).gives(Failed, Cause::AclDenied, words);
-    }
-    let rejected = healthy().rejected_filter(None, "it exceeds max_subscriptions");
-    rejected.gives(Failed, Cause::SubscriptionRejected, "--max-subscriptions");
 }
 
 #[test]

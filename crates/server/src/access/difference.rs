@@ -122,11 +122,7 @@ fn settings(old: Settings, new: Settings) -> Vec<String> {
         ("refused_publish", old.refused_publish, new.refused_publish),
         ("wide_subscriptions", old.wide_subscriptions, new.wide_subscriptions),
         ("client_ids", old.client_ids, new.client_ids),
-        (
-            "unverified_names",
-            old.unverified_names.unwrap_or_default(),
-            new.unverified_names.unwrap_or_default(),
-        ),
+        ("unverified_names", old.unverified_names, new.unverified_names),
     ];
     let changed = all.into_iter().filter(|(_, old, new)| old != new);
     changed.map(|(key, _, new)| format!("{key} = {new}")).collect()

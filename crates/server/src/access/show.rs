@@ -71,7 +71,7 @@ pub(super) fn settings(settings: Settings) -> PolicySettings {
         refused_publish: refused_publish.to_owned(),
         wide_subscriptions: wide_subscriptions.to_owned(),
         client_ids: client_ids.to_owned(),
-        unverified_names: Some(unverified_names.to_owned()),
+        unverified_names: unverified_names.to_owned(),
     }
 }
 
@@ -117,13 +117,7 @@ pub fn policy(response: &AccessPolicy) -> anyhow::Result<Policy> {
         refused_publish: word(&response.settings.refused_publish)?,
         wide_subscriptions: word(&response.settings.wide_subscriptions)?,
         client_ids: word(&response.settings.client_ids)?,
-        unverified_names: response
-            .settings
-            .unverified_names
-            .as_deref()
-            .map(word)
-            .transpose()?
-            .unwrap_or_default(),
+        unverified_names: word(&response.settings.unverified_names)?,
     };
     let mut policy = Policy { settings, ..Policy::default() };
     for row in &response.roles {

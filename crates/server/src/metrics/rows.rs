@@ -97,7 +97,7 @@ pub(super) fn nodes(cluster: &ClusterStatus) -> Vec<NodeRow> {
         cluster_addr: node.cluster_addr.clone(),
         mqtt_addr: node.mqtt_addr.clone(),
         http_addr: crate::settings::http_address(&node.http_addr).to_owned(),
-        http_url: Some(crate::settings::http_url(&node.http_addr)),
+        http_url: crate::settings::http_url(&node.http_addr),
     };
     let mut rows: Vec<NodeRow> = cluster.nodes.iter().map(row).collect();
     rows.sort_by(|one, other| one.name.cmp(&other.name));

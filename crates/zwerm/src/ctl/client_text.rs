@@ -290,8 +290,10 @@ mod tests {
     #[test]
     fn events_name_their_topic() {
         let past: Vec<ClientEvent> = response(json!([
-            {"at_ms": NOW, "node": "node-1", "kind": "taken_over", "detail": HOSTILE, "address": "10.0.0.7:50412"},
-            {"at_ms": NOW, "node": "node-2", "kind": "denied", "detail": "no rule matches", "topic": HOSTILE},
+            {"at_ms": NOW, "node": "node-1", "kind": "taken_over", "cause": "other",
+             "detail": HOSTILE, "address": "10.0.0.7:50412"},
+            {"at_ms": NOW, "node": "node-2", "kind": "denied", "cause": "acl_denied",
+             "detail": "no rule matches", "topic": HOSTILE},
         ]));
         assert_snapshot!(events(&past));
     }

@@ -46,9 +46,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     let current = status.known.replicas;
     let nodes = status.known.nodes.len();
     let replicas = match replicas {
-        None if current == 0 => {
-            bail!("the cluster is not bootstrapped yet, or {} runs an older version", node.name)
-        }
+        None if current == 0 => bail!("the cluster is not bootstrapped yet"),
         None => current,
         Some(replicas) => {
             let set: Replicas = node.change("/api/v1/cluster/replicas", &Replicas { replicas }).await?;

@@ -145,9 +145,6 @@ pub(super) struct DrainArguments {
     /// Drain permanently: MQTT 5.0 clients receive 0x9D (Server moved) instead of 0x9C (Use another server)
     #[arg(long)]
     permanent: bool,
-    /// Deprecated name of --permanent
-    #[arg(long, hide = true, conflicts_with = "permanent")]
-    for_good: bool,
     /// Drain even if no other node is available to accept the clients
     #[arg(long)]
     force: bool,
@@ -242,8 +239,7 @@ fn print_departure(target: &Target, name: &str, leaving: Leaving, what: &str) ->
 }
 
 async fn drain(arguments: DrainArguments) -> anyhow::Result<()> {
-    let DrainArguments { name, permanent, for_good, force, wait, target } = arguments;
-    let permanent = permanent || for_good;
+    let DrainArguments { name, permanent, force, wait, target } = arguments;
     let node = SelectedNode::find(&target, name.as_deref()).await?;
     let mut now: Drain = node.operate("drain", &DrainRequest { permanent, force }).await?;
     let started = Instant::now();

@@ -3,11 +3,11 @@
 //! Start at [`run`].
 
 use clap::Args;
-use zwerm_api_types::{DenialLog, NodeDenial, Page};
-use zwerm_terminal::{note, print, print_json};
+use zwerm_api_types::{NodeDenial, Page};
+use zwerm_terminal::{print, print_json};
 
 use super::listing::report_missing;
-use super::target::{NodeClient, Target, UnknownRoute};
+use super::target::Target;
 use super::values::{cell, or_dash, time};
 use crate::status::table::Table;
 
@@ -32,27 +32,10 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(Arguments { client_id, target }: Arguments) -> anyhow::Result<()> {
     let (node, _) = target.any().await?;
-    let mut rows = fetch_denials(&node).await?;
+    let Page::<NodeDenial> { items: mut rows, missing, .. } = node.inspect("/api/v1/access/denials").await?;
+    report_missing(&missing);
     rows.retain(|row| client_id.as_ref().is_none_or(|id| row.denial.client_id == *id));
     if target.json { print_json(&rows) } else { print(&table(&rows)) }
-}
-
-async fn fetch_denials(node: &NodeClient) -> anyhow::Result<Vec<NodeDenial>> {
-    match node.inspect("/api/v1/access/denials").await {
-        Ok(Page { items, missing, .. }) => {
-            report_missing(&missing);
-            Ok(items)
-        }
-        Err(error) if error.is::<UnknownRoute>() => {
-            let DenialLog { refusals } = node.inspect("/api/v1/access/refusals").await?;
-            note(&format!(
-                "results are incomplete: {} runs an older version, and lists only its own denials",
-                node.name
-            ));
-            Ok(refusals.into_iter().map(|denial| NodeDenial { node: node.name.clone(), denial }).collect())
-        }
-        Err(error) => Err(error),
-    }
 }
 
 fn table(rows: &[NodeDenial]) -> String {

@@ -199,6 +199,7 @@ mod tests {
             "topic": HOSTILE, "qos": 1, "size": 1500, "publisher": HOSTILE, "received_ms": NOW - 3_700_000,
             "expires_ms": NOW + 30_000, "payload": {"text": format!("{{\n  {HOSTILE}\r\n}}\n"), "truncated": false},
             "properties": {"content_type": HOSTILE, "user_properties": [{"name": HOSTILE, "value": HOSTILE}]},
+            "properties_truncated": false,
         }))
     }
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use zwerm_api_types::{NodeId, NodeRow, NodeState, NodeStatus, Status};
 use zwerm_http_client::HttpAddress;
 
-use super::target::{NodeClient, Target, UnknownRoute};
+use super::target::{NodeClient, Target};
 use crate::status::{advertised_address, fetch_forwarded, fetch_status};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,8 +25,6 @@ pub(super) struct SelectedNode {
     pub(super) name: String,
     id: NodeId,
     client: NodeClient,
-    /// Whether `client` leads only to this node.
-    is_direct: bool,
     /// An address that leads only to this node, and still does when the node is not a member.
     own_address: Option<HttpAddress>,
 }
@@ -58,21 +56,15 @@ impl SelectedNode {
             token.is_none() || address.has_tls() || !given.iter().any(HttpAddress::has_tls)
         };
         if let Some(address) = own_address.clone().filter(may_send_token)
-            && !can_forward(&client.address, id).await
+            && fetch_forwarded(&client.address, id).await.is_err()
         {
             return Ok(Self::direct(id, NodeClient { name, address, token }));
         }
-        Ok(Self { name, id, client, is_direct: false, own_address })
+        Ok(Self { name, id, client, own_address })
     }
 
     fn direct(id: NodeId, client: NodeClient) -> Self {
-        Self {
-            name: client.name.clone(),
-            id,
-            own_address: Some(client.address.clone()),
-            client,
-            is_direct: true,
-        }
+        Self { name: client.name.clone(), id, own_address: Some(client.address.clone()), client }
     }
 
     /// Requests an operation such as `drain`.
@@ -81,13 +73,7 @@ impl SelectedNode {
         operation: &str,
         body: &impl Serialize,
     ) -> anyhow::Result<T> {
-        match self.client.change(&format!("/api/v1/nodes/{}/{operation}", self.id), body).await {
-            // Versions before 0.4.0 have only the route that acts on whichever node receives it.
-            Err(error) if self.is_direct && error.is::<UnknownRoute>() => {
-                self.client.change(&format!("/api/v1/node/{operation}"), body).await
-            }
-            result => result,
-        }
+        self.client.change(&format!("/api/v1/nodes/{}/{operation}", self.id), body).await
     }
 
     /// Returns whether [`status`](Self::status) works until the node exits, and not only while it is a member.
@@ -152,9 +138,4 @@ async fn verified_advertised(status: &NodeStatus, id: NodeId, given: &[HttpAddre
     let address = advertised_address(status.nodes.iter().find(|node| node.id == id)?, given).ok()?;
     fetch_status(&address, ADVERTISED_TIMEOUT).await.ok()?;
     leads_only_to(&address, id).await.then_some(address)
-}
-
-/// Returns whether the node at `address` can forward operations to a node. Version 0.3 answers only for its status.
-async fn can_forward(address: &HttpAddress, id: NodeId) -> bool {
-    fetch_forwarded(address, id).await.is_ok_and(|status| !status.known.version.starts_with("0.3."))
 }

@@ -65,11 +65,6 @@ impl Target {
     }
 }
 
-/// The error for a route that a node does not have.
-#[derive(Debug, thiserror::Error)]
-#[error("{0} runs an older version that does not support this command; upgrade the node")]
-pub(super) struct UnknownRoute(String);
-
 /// The node has found a mistake in a request, which therefore had no effect.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -178,7 +173,9 @@ impl NodeClient {
         // Behind a load balancer, another node than `self.name` may have responded.
         let node = format!("the node at {}", self.address);
         match reason.map(one_line) {
-            Some(_) if is_unknown_route => UnknownRoute(node).into(),
+            Some(_) if is_unknown_route => {
+                anyhow!("{node} runs an older version that does not support this command; upgrade the node")
+            }
             Some(reason) if code == StatusCode::NOT_FOUND => Rejected(reason, code).into(),
             Some(_) if code == StatusCode::UNAUTHORIZED && self.token.is_none() => {
                 anyhow!("{node} requires a token; pass a file that contains one with --token-file")
@@ -207,8 +204,8 @@ mod tests {
         let address = HttpAddress::parse("127.0.0.1:1", None).unwrap();
         let node = NodeClient { name: "node-1".to_owned(), address, token: None };
         let error = |body: &str| node.response_error(StatusCode::NOT_FOUND, body.as_bytes()).to_string();
-        let of_first_release = r#"{"error":"not found","path":"/api/v1/clients","paths":["/healthz"]}"#;
-        assert!(error(of_first_release).starts_with("the node at 127.0.0.1:1 runs an older version"));
+        let unknown_route = r#"{"error":"not found","path":"/api/v1/clients","paths":["/healthz"]}"#;
+        assert!(error(unknown_route).starts_with("the node at 127.0.0.1:1 runs an older version"));
         assert_eq!(error(r#"{"error":"no client a\u009b","code":"not_found"}"#), r"no client a\u{9b}");
     }
 }

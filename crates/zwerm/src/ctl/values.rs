@@ -98,8 +98,8 @@ pub(super) fn payload_line(payload: &Payload) -> String {
 
 /// Parses a duration into whole seconds, which must be at least one.
 ///
-/// Released command lines accept forms such as `1.5h` and `2 hours`, which `zwerm_units::parse_duration` rejects. That
-/// parser cannot learn them without a feature level, because all nodes must read the replicated state alike.
+/// Command lines accept forms such as `1.5h` and `2 hours`, which `zwerm_units::parse_duration` rejects. That
+/// parser cannot accept them without a feature level, because all nodes must read the replicated state alike.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
     let invalid = || "expected a duration such as 30s, 5m, 1h or 7d".to_owned();
     let span: Span = text.parse().map_err(|_| invalid())?;

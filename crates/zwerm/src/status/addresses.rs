@@ -44,9 +44,8 @@ impl Addresses {
 /// # Errors
 /// Fails if the address is invalid, or if it needs the system's CAs and there are none.
 pub(crate) fn advertised_address(node: &NodeRow, given: &[HttpAddress]) -> anyhow::Result<HttpAddress> {
-    let text = node.http_url.as_ref().unwrap_or(&node.http_addr);
     match given.iter().find(|address| address.has_tls()) {
-        Some(address) => address.sibling(text),
-        None => HttpAddress::parse(text, None),
+        Some(address) => address.sibling(&node.http_url),
+        None => HttpAddress::parse(&node.http_url, None),
     }
 }

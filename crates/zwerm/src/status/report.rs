@@ -143,7 +143,7 @@ pub(crate) mod tests {
             cluster_addr: format!("127.0.0.1:{}", 7099 + id),
             mqtt_addr: format!("127.0.0.1:{}", 1882 + id),
             http_addr: format!("127.0.0.1:{}", 8079 + id),
-            http_url: None,
+            http_url: format!("http://127.0.0.1:{}", 8079 + id),
         }
     }
 
@@ -239,17 +239,6 @@ pub(crate) mod tests {
             nodes,
             [("node-1", true, None), ("node-2", true, None), ("node-3", false, Some("did not answer"))]
         );
-    }
-
-    #[test]
-    fn the_status_of_an_older_node_is_read_without_the_newer_storage_fields() {
-        let mut json = serde_json::to_value(status(1)).unwrap();
-        let storage = json["storage"].as_object_mut().unwrap();
-        storage.retain(|name, _| ["sync", "survives_power_loss", "size_bytes"].contains(&name.as_str()));
-        json["nodes"][0].as_object_mut().unwrap().retain(|name, _| name != "damaged" && name != "full");
-        json.as_object_mut().unwrap().remove("alarms");
-        let read: Status = serde_json::from_value(json).unwrap();
-        assert_eq!((read.known.storage.space, read.known.nodes), (None, status(1).known.nodes));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::report::{NodeReport, Report};
 /// The placeholder for an unknown value.
 const UNKNOWN: &str = "?";
 
-/// The alarms whose conditions the report describes in lines of their own, which also cover older nodes.
+/// The alarms whose conditions the report describes in lines of their own.
 const DESCRIBED_ALARMS: [&str; 7] = [
     "shard_unavailable",
     "shard_at_min_quorum",

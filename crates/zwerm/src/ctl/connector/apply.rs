@@ -189,7 +189,7 @@ mod tests {
         let row = |name: &str, definition: Value| -> ConnectorRow {
             response(json!({
                 "name": name, "type": "webhook", "state": "running", "definition": definition, "changed_ms": 0,
-                "lag_messages": 2, "workers": [], "missing_files": [], "missing": [],
+                "lag_messages": 2, "dead_letters": 0, "not_queued": 0, "workers": [], "missing_files": [], "missing": [],
             }))
         };
         let entry =

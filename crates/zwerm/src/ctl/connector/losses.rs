@@ -68,7 +68,8 @@ mod tests {
     fn row(lag: u64, dead_letters: u64) -> ConnectorRow {
         response(json!({
             "name": "b", "type": "mqtt", "state": "retrying", "definition": bridge("plant/#"), "changed_ms": 0,
-            "lag_messages": lag, "dead_letters": dead_letters, "workers": [], "missing_files": [], "missing": [],
+            "lag_messages": lag, "dead_letters": dead_letters, "not_queued": 0, "workers": [],
+            "missing_files": [], "missing": [],
         }))
     }
 

@@ -159,8 +159,7 @@ pub(super) async fn messages(arguments: MessagesArguments) -> anyhow::Result<()>
         stream: Named { name, target },
     } = arguments;
     let payload_bytes = Some(if target.json { u32::MAX } else { SHOWN_PAYLOAD_BYTES });
-    // A node of an earlier version rejects the parameter.
-    let newest_first = newest_first.then_some(true);
+    let newest_first = Some(newest_first);
     let query =
         StreamQuery { from: Some(from), until, topic, newest_first, payload_bytes, ..StreamQuery::default() };
     let listing = Listing {

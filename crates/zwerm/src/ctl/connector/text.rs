@@ -213,11 +213,12 @@ mod tests {
         response(json!({
             "name": "history", "type": "postgres", "state": "failing", "changed_ms": NOW - 75_000, "lag_messages": 1200,
             "definition": {"name": "history", "from": ["plant/#"], "columns": {"a b": {"template": "{topic}\n"}}},
-            "missing_files": [{"node": node(), "problem": "cannot read db"}], "missing": [],
+            "missing_files": [{"node": node(), "problem": "cannot read db"}], "missing": [], "dead_letters": 0, "not_queued": 0,
             "workers": [{
                 "connector": "history", "index": 0, "client_id": "$connector/history", "node": node(), "state": "failing",
                 "since_ms": NOW - 5_000, "remote": HOSTILE, "lag_messages": 1200, "queue_usage": 0.12, "delivered": 70,
                 "filtered": 3, "received": 0, "skipped": {"not_json": 2, "too_large": 1}, "events": {},
+                "unconfirmed": 0, "retained_conflicts": [],
                 "recent_errors": [{"at_ms": NOW, "message": format!("denied: {HOSTILE}")}, {"at_ms": 0, "message": "timed out"}],
                 "recent_skipped": [{"at_ms": NOW, "topic": HOSTILE, "reason": "not_json", "detail": "a\nb"}],
             }],
