@@ -441,8 +441,8 @@ impl Validator<'_> {
     fn log(&self) -> Result<(), ConfigError> {
         let level = &self.config.log.level;
         match log_filter(level) {
-            Ok(_) if !level.trim().is_empty() => Ok(()),
-            _ => self.reject(
+            Some(_) => Ok(()),
+            None => self.reject(
                 "log.level",
                 format!("invalid log level {level:?}: expected error, warn, info, debug, trace, or directives such as \
                      \"info,zwerm_raft=debug\""),

@@ -4,7 +4,6 @@
 //! `serve --check` and docs/reference/configuration.md are all driven by the table in `keys`, which keeps them consistent. Start
 //! at [`Config::load`].
 
-mod aliases;
 mod backends;
 mod check;
 mod check_backends;
@@ -32,13 +31,12 @@ use value::{Limits, Setting, Value, choices, named_values};
 pub use self::check::is_label;
 pub use zwerm_transport::Bind;
 
-pub use aliases::CurrentNames;
 pub use backends::{AclNoMatch, HttpAuthConfig, HttpRequestConfig, InvalidKey, PostgresAuthConfig};
 pub use entries::Entries;
 pub use error::{ConfigError, Origin};
 pub use jwt::{ANY_AUDIENCE, jwks_url};
 pub use load::{Override, Sources};
-pub use log_filter::{log_filter, log_level_warning};
+pub use log_filter::log_filter;
 pub use misspelled::misspelled_variables;
 pub use one_or_more::OneOrMore;
 pub use show::reference;
@@ -72,8 +70,6 @@ pub struct Config {
     pub log: LogConfig,
     /// The export of spans.
     pub telemetry: TelemetryConfig,
-    /// The keys that have a deprecated name and were set by their current name.
-    pub current_names: CurrentNames,
 }
 
 /// The `[node]` section.
@@ -705,7 +701,6 @@ impl Default for LimitsConfig {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            current_names: CurrentNames::default(),
             node: NodeConfig {
                 name: "node-1".into(),
                 zone: String::new(),

@@ -14,7 +14,7 @@ use toml::de::{DeTable, DeValue};
 use zwerm_credentials::text;
 
 use super::keys::{Key, LISTENER, LISTENER_KEYS, SECTIONS};
-use super::{Config, ConfigError, ListenerConfig, Origin, Value, aliases, check};
+use super::{Config, ConfigError, ListenerConfig, Origin, Value, check};
 
 /// The prefix of zwerm's environment variables.
 pub(super) const PREFIX: &str = "ZWERM_";
@@ -146,11 +146,8 @@ fn assign<T>(
     value: &Value,
     origin: &Origin,
 ) -> Result<(), ConfigError> {
-    let current = aliases::current_name(section, name);
-    let key = keys
-        .iter()
-        .find(|key| key.name == current)
-        .ok_or_else(|| unknown_key(origin, section, name, keys))?;
+    let key =
+        keys.iter().find(|key| key.name == name).ok_or_else(|| unknown_key(origin, section, name, keys))?;
     (key.field)(target)
         .assign(value, key.limits)
         .map_err(|problem| key_error(origin, &format!("{section}.{name}"), problem))
@@ -258,7 +255,7 @@ impl Loader {
         self.set(keys, section, name, &value, origin.clone())
     }
 
-    /// Sets a key of a section, which may be given by its deprecated name, and records its origin.
+    /// Sets a key of a section and records its origin.
     fn set(
         &mut self,
         keys: &[Key<Config>],
@@ -267,19 +264,8 @@ impl Loader {
         value: &Value,
         origin: Origin,
     ) -> Result<(), ConfigError> {
-        let current = aliases::current_name(section, name);
-        let full = format!("{section}.{current}");
-        let previous = self.config.current_names.name_of(section, current);
-        if previous != name && self.origins.is_set(&full) {
-            let problem = format!(
-                "the same key is also set as {section}.{previous} ({}); set only {full}",
-                self.origins.origin(&full)
-            );
-            return Err(key_error(&origin, &format!("{section}.{name}"), problem));
-        }
         assign(&mut self.config, keys, section, name, value, &origin)?;
-        self.config.current_names.record(section, name);
-        self.origins.0.insert(full, origin);
+        self.origins.0.insert(format!("{section}.{name}"), origin);
         Ok(())
     }
 }

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 
-use super::aliases;
 use super::keys::{LISTENER, LISTENER_KEYS, SECTIONS};
 use super::load::{PREFIX, split_variable};
 
@@ -13,8 +12,7 @@ use super::load::{PREFIX, split_variable};
 pub fn misspelled_variables(environment: &[(OsString, OsString)]) -> Vec<String> {
     let sections =
         SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, key.name)));
-    let keys =
-        sections.chain(LISTENER_KEYS.iter().map(|key| (LISTENER, key.name))).chain(aliases::deprecated());
+    let keys = sections.chain(LISTENER_KEYS.iter().map(|key| (LISTENER, key.name)));
     let valid: Vec<_> = keys
         .map(|(section, key)| format!("{PREFIX}{}__{key}", section.replace('.', "__")).to_uppercase())
         .collect();
@@ -47,7 +45,7 @@ mod tests {
             ("ZWERM_HTTP.TOKEN-FILE", Some("ZWERM_HTTP__TOKEN_FILE")),
             ("ZWERM_AUTH_JWT_KEYS", Some("ZWERM_AUTH__JWT__KEYS")),
             ("ZWERM_LISTENER_BIND", Some("ZWERM_LISTENER__BIND")),
-            ("ZWERM_CLUSTER_PLAIN", Some("ZWERM_CLUSTER__PLAIN")),
+            ("ZWERM_CLUSTER_ALLOW_PLAINTEXT", Some("ZWERM_CLUSTER__ALLOW_PLAINTEXT")),
             ("ZWERM_MQTT__ALLOW_ANONYMOUS", None),
             ("ZWERM_PORT", None),
             ("ZWERM_HTTP", None),

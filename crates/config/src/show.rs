@@ -8,22 +8,19 @@ use super::keys::{Key, LISTENER, LISTENER_DOC, LISTENER_KEYS, SECTIONS, inapplic
 use super::{Config, ListenerConfig};
 
 impl fmt::Display for Config {
-    /// Formats the configuration as a TOML file with every applicable key. A key that has two names is printed under
-    /// the deprecated one, where programs written for earlier releases expect it, unless it was set by the current one.
+    /// Formats the configuration as a TOML file with every applicable key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut config = self.clone();
         for section in SECTIONS {
             writeln!(f, "[{}]", section.name)?;
-            write_keys(f, &mut config, section.keys.iter(), |key| {
-                self.current_names.name_of(section.name, key)
-            })?;
+            write_keys(f, &mut config, section.keys.iter())?;
             f.write_char('\n')?;
         }
         for (index, listener) in self.listeners.iter().enumerate() {
             let gap = if index == 0 { "" } else { "\n" };
             writeln!(f, "{gap}[[{LISTENER}]]")?;
             let keys = LISTENER_KEYS.iter().filter(|key| inapplicable_reason(listener, key.name).is_none());
-            write_keys(f, &mut listener.clone(), keys, |key| key)?;
+            write_keys(f, &mut listener.clone(), keys)?;
         }
         Ok(())
     }
@@ -33,15 +30,10 @@ fn write_keys<T: 'static>(
     f: &mut fmt::Formatter<'_>,
     target: &mut T,
     keys: impl Iterator<Item = &'static Key<T>>,
-    name_of: impl Fn(&'static str) -> &'static str,
 ) -> fmt::Result {
     for key in keys {
         if let Some(value) = (key.field)(target).to_toml() {
-            let name = name_of(key.name);
-            if name != key.name {
-                writeln!(f, "# The current name of the next key is {}.", key.name)?;
-            }
-            writeln!(f, "{name} = {value}")?;
+            writeln!(f, "{} = {value}", key.name)?;
         }
     }
     Ok(())
@@ -79,8 +71,7 @@ A node reads each value from the first of these sources that sets it:
 4. The default.
 
 An unknown key, a wrong type or a value out of range causes an error that names the key and where it was set.
-`zwerm serve --check` validates the configuration and prints the effective values as TOML. Some keys also have a
-[deprecated name](deprecated-names.md).
+`zwerm serve --check` validates the configuration and prints the effective values as TOML.
 
 A code such as 0x89 is an MQTT 5 reason code. A note such as (3.x: 3) gives the CONNACK return code for MQTT 3.x.
 

@@ -494,7 +494,6 @@ fn every_key_of_mqtt() -> MqttConfig {
 
 fn every_key() -> Config {
     Config {
-        current_names: CurrentNames::all(),
         node: every_key_of_node(),
         cluster: every_key_of_cluster(),
         listeners: vec![
@@ -563,12 +562,43 @@ fn every_key_fixture_is_complete() {
 }
 
 #[test]
-fn an_unset_key_is_printed_under_its_released_name() {
+fn an_unset_key_is_printed_with_its_default() {
     let printed = Config::default().to_string();
-    assert!(
-        printed.contains("# The current name of the next key is publish_rate.\nclient_messages = 0\n"),
-        "{printed}"
-    );
+    assert!(printed.contains("\npublish_rate = 0\n"), "{printed}");
+}
+
+/// Ignoring one of these would silently lift a limit or change who may connect.
+#[test]
+fn a_removed_key_is_unknown_in_every_source() {
+    for (section, name) in [
+        ("cluster", "plain"),
+        ("limits", "client_messages"),
+        ("limits", "client_bytes"),
+        ("limits", "reconnects"),
+        ("limits", "login_failures"),
+        ("socketio", "open"),
+        ("socketio", "share"),
+        ("socketio", "client"),
+    ] {
+        let key = format!("{section}.{name}");
+        let variable = format!("ZWERM_{section}__{name}").to_uppercase();
+        let file = ConfigFile::new(&format!("[{section}]\n{name} = 1"));
+        for sources in [
+            file.sources(),
+            Sources { environment: environment(&[(&variable, "1")]), ..Sources::default() },
+            Sources { flags: vec![flag(&key, "1")], ..Sources::default() },
+        ] {
+            let error = file.load_with(&sources).unwrap_err();
+            assert!(error.contains(&format!("{key}: unknown key; [{section}] has: ")), "{error}");
+        }
+    }
+}
+
+#[test]
+fn every_stored_feature_level_is_a_valid_maximum() {
+    for level in 1..=7 {
+        ConfigFile::new(&format!("[cluster]\nmax_level = {level}")).load().unwrap();
+    }
 }
 
 /// Invalid configurations, each with the start of its error message.
@@ -830,6 +860,7 @@ const INVALID_CONFIGS: &[(&str, &str)] = &[
         "zwerm.toml:2: cluster.allow_plaintext: expected true, false or \"accept\", found 1",
     ),
     ("[log]\nlevel = \"loud=very\"", "zwerm.toml:2: log.level: invalid log level \"loud=very\""),
+    ("[log]\nlevel = \"warning\"", "zwerm.toml:2: log.level: invalid log level \"warning\""),
     ("[log]\nlevel = \"\"", "zwerm.toml:2: log.level: invalid log level \"\""),
     ("[storage]\n\nsync = fsync", "zwerm.toml:3: "),
     ("[storage]\nsync = \"os\"\nsync = \"os\"", "zwerm.toml:3: duplicate key"),

@@ -139,7 +139,7 @@ impl App {
         startup_files::read("[telemetry]", || span_export::collector(&config))?;
         let socketio = startup_files::read("[socketio]", || settings::socketio(&config.socketio))?;
         let http = startup_files::read("[http]", || settings::http(&config))?;
-        let security = startup_files::read("[cluster]", || PeerSecurity::open(&config.cluster, &identity))?;
+        let security = startup_files::read("[cluster]", || PeerSecurity::open(&config.cluster))?;
         let peers = listen(config.cluster.listen, "cluster.listen").await?;
         let memory = memory::limit(config.limits.memory.0);
         let (stores, sync_timers) = storage::open(&config, &identity, memory).await?;

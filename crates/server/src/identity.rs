@@ -18,7 +18,7 @@ const FORMAT: u32 = 1;
 /// The file that holds the ID of the node that owns the data directory.
 pub const IDENTITY_FILE: &str = "node.toml";
 /// The prefix of the first line of [`IDENTITY_FILE`], which holds the checksum of the rest. The line is a TOML comment,
-/// so that earlier versions can read the file. Files that they wrote have no checksum.
+/// and is absent from the files that early releases wrote.
 const CHECKSUM: &str = "# checksum ";
 /// The file that a running node locks, so that no second process uses its data directory.
 pub const LOCK_FILE: &str = "lock";
@@ -26,9 +26,6 @@ pub const LOCK_FILE: &str = "lock";
 pub const PID_FILE: &str = "zwerm.pid";
 /// The file in which `zwerm up` stores its cluster layout. A directory that contains it is not a node's data directory.
 pub const CLUSTER_FILE: &str = "cluster.toml";
-/// A marker file that exists once peer security has been configured for this node. It is not a key in
-/// [`IDENTITY_FILE`], because an unknown key would prevent an earlier version from starting after a rollback.
-const PEER_TLS_CONFIGURED: &str = "peers-told";
 /// The file with the digest of the version of `auth.policy_file` that this node processed last.
 const POLICY_FILE_STATE: &str = "policy-seen";
 
@@ -187,25 +184,6 @@ impl Identity {
 
     pub(crate) fn set_rejoining(&mut self, is_rejoining: bool) {
         self.is_rejoining = is_rejoining;
-    }
-
-    /// Returns whether this node joined its cluster under a release without peer authentication, and has had none
-    /// configured since.
-    #[must_use]
-    pub fn predates_peer_auth(&self) -> bool {
-        self.cluster_id.is_some() && !self.dir.join(PEER_TLS_CONFIGURED).exists()
-    }
-
-    /// Records that peer authentication was configured, or is explicitly not needed.
-    ///
-    /// # Errors
-    /// Fails if the marker file cannot be written.
-    pub fn set_peer_security_configured(&self) -> Result<(), IdentityError> {
-        let path = self.dir.join(PEER_TLS_CONFIGURED);
-        if path.exists() {
-            return Ok(());
-        }
-        File::create(&path).map(drop).map_err(io_error("write", &path))
     }
 
     /// Returns the path of the database.
@@ -531,18 +509,6 @@ mod tests {
         let error = node.set_cluster_id("c2").unwrap_err();
         assert!(error.to_string().starts_with("this node belongs to cluster c1, not to c2"), "{error}");
         assert_eq!(node.cluster_id(), Some("c1"));
-    }
-
-    #[test]
-    fn member_without_the_marker_file_predates_peer_auth() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut node = open_or_create(dir.path(), "node-1").unwrap();
-        assert!(!node.predates_peer_auth(), "a new node does not predate peer authentication");
-        node.set_cluster_id("c1").unwrap();
-        assert!(node.predates_peer_auth());
-        node.set_peer_security_configured().unwrap();
-        node.set_peer_security_configured().unwrap();
-        assert!(!node.predates_peer_auth());
     }
 
     #[test]

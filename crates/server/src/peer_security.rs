@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
 use tokio::net::TcpListener;
 use zwerm_admin::Exposition;
 use zwerm_cluster::{
@@ -19,8 +19,6 @@ use zwerm_transport::FileStamp;
 use zwerm_transport::Reloadable;
 use zwerm_transport::file_stamp;
 
-use crate::identity::Identity;
-
 /// The security settings for peer connections. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerSecurity {
@@ -32,7 +30,8 @@ pub(crate) struct PeerSecurity {
 /// Loads the configured secret or certificates. Returns `None` if there are none.
 ///
 /// # Errors
-/// Fails if a file is unreadable or invalid.
+/// Fails if a file is unreadable or invalid, or if other hosts can reach the cluster port and neither TLS nor plaintext is
+/// configured.
 fn read(config: &ClusterConfig) -> anyhow::Result<Option<Arc<PeerFiles>>> {
     let credentials = match (&config.secret_file, &config.cert, &config.key, &config.ca) {
         (Some(secret), ..) => PeerCredentials::Secret(secret.clone()),
@@ -42,7 +41,7 @@ fn read(config: &ClusterConfig) -> anyhow::Result<Option<Arc<PeerFiles>>> {
             let names = names.map_err(anyhow::Error::msg).context("cluster.peer_names")?;
             PeerCredentials::Certificates { cert: cert.clone(), key: key.clone(), ca: ca.clone(), names }
         }
-        _ => return Ok(None),
+        _ => return require_plaintext_allowed(config).map(|()| None),
     };
     let plain = if config.allow_plaintext == PeerPlaintext::Accept {
         PlaintextPolicy::Accepted
@@ -53,67 +52,51 @@ fn read(config: &ClusterConfig) -> anyhow::Result<Option<Arc<PeerFiles>>> {
     Ok(Some(Arc::new(PeerFiles { tls: PeerTls::load(credentials, plain)?, loaded })))
 }
 
-/// Describes the problem if other hosts can reach the cluster port, and neither TLS nor plaintext is configured.
-fn missing_config_problem(config: &ClusterConfig) -> Option<String> {
-    let has_credentials = config.secret_file.is_some() || config.cert.is_some();
-    let is_configured =
-        config.listen.ip().is_loopback() || has_credentials || config.allow_plaintext == PeerPlaintext::Yes;
-    (!is_configured).then(|| {
-        format!(
-            "cluster.listen: other hosts can reach {}, and anyone who reaches it gains full control of the cluster; \
-             set cluster.secret_file to a file with the same secret on all nodes (head -c 32 /dev/urandom | base64), \
-             or configure certificates with cluster.cert, key, ca and peer_names, or set \
-             cluster.allow_plaintext = true if only nodes are on that network",
-            config.listen
-        )
-    })
+fn require_plaintext_allowed(config: &ClusterConfig) -> anyhow::Result<()> {
+    ensure!(
+        config.listen.ip().is_loopback() || config.allow_plaintext == PeerPlaintext::Yes,
+        "cluster.listen: other hosts can reach {}, and anyone who reaches it gains full control of the cluster; \
+         set cluster.secret_file to a file with the same secret on all nodes (head -c 32 /dev/urandom | base64), \
+         or configure certificates with cluster.cert, key, ca and peer_names, or set \
+         cluster.allow_plaintext = true if only nodes are on that network. If the other nodes are running without \
+         TLS, allow plaintext first, and then enable TLS as docs/operations/securing-a-cluster.md describes",
+        config.listen
+    );
+    Ok(())
 }
 
 impl PeerSecurity {
     /// Loads the configured secret or certificates.
     ///
     /// # Errors
-    /// Fails if a file is unusable, or if other hosts can reach the cluster port and peer security is not configured. A
-    /// node from a release without peer authentication only logs a warning in that case.
-    pub(crate) fn open(config: &ClusterConfig, identity: &Identity) -> anyhow::Result<Self> {
+    /// Fails if a file is unusable, or if other hosts can reach the cluster port and peer security is not configured.
+    pub(crate) fn open(config: &ClusterConfig) -> anyhow::Result<Self> {
         let files = read(config)?;
-        let warning = match missing_config_problem(config) {
-            Some(problem) if identity.predates_peer_auth() => Some(format!(
-                "{problem}. This node continues without TLS, because its cluster was created that way; see \
-                 docs/operations/securing-a-cluster.md to enable TLS without downtime"
-            )),
-            Some(problem) => bail!(problem),
-            None => {
-                identity.set_peer_security_configured()?;
-                (config.allow_plaintext == PeerPlaintext::Accept).then(|| {
-                    format!(
-                        "cluster.allow_plaintext = \"accept\": anyone who can reach {} gains full control of the \
-                         cluster until this setting is removed",
-                        config.listen
-                    )
-                })
-            }
-        };
+        let warning = (config.allow_plaintext == PeerPlaintext::Accept).then(|| {
+            format!(
+                "cluster.allow_plaintext = \"accept\": anyone who can reach {} gains full control of the cluster \
+                 until this setting is removed",
+                config.listen
+            )
+        });
         if let Some(warning) = &warning {
             tracing::warn!("{warning}");
         }
         Ok(Self { files, warning })
     }
 
-    /// Validates the configured files without starting a node. Returns the problem that would prevent a new node from
-    /// starting, if any.
+    /// Validates the settings and their files without starting a node.
     ///
     /// # Errors
-    /// Fails if a file is unreadable or invalid.
-    pub(crate) fn check(config: &ClusterConfig) -> anyhow::Result<Option<String>> {
-        read(config)?;
-        Ok(missing_config_problem(config))
+    /// The same as [`open`](Self::open).
+    pub(crate) fn check(config: &ClusterConfig) -> anyhow::Result<()> {
+        read(config).map(drop)
     }
 
     /// Returns a dialer for contacting peers while this node is not running.
     ///
     /// # Errors
-    /// Fails if a file is unreadable or invalid.
+    /// The same as [`open`](Self::open).
     pub(crate) fn dial_only(config: &ClusterConfig) -> anyhow::Result<Arc<dyn Dial>> {
         Ok(Self { files: read(config)?, warning: None }.dial())
     }
@@ -195,7 +178,6 @@ impl Reloadable for PeerFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity;
     use zwerm_config::{Config, Override, Sources};
 
     /// Returns the configuration of a node that other hosts can reach, with one additional key.
@@ -210,30 +192,22 @@ mod tests {
     }
 
     #[test]
-    fn reachable_new_node_requires_explicit_peer_security() {
+    fn reachable_node_requires_explicit_peer_security() {
         let dir = tempfile::tempdir().unwrap();
-        let mut node = identity::open_or_create(dir.path(), "node-1").unwrap();
         let silent = config("cluster.shards", "4");
-        let error = PeerSecurity::open(&silent, &node).unwrap_err().to_string();
+        let error = PeerSecurity::open(&silent).unwrap_err().to_string();
         for way in ["cluster.secret_file", "cluster.cert", "cluster.allow_plaintext = true"] {
             assert!(error.contains(way), "{error}");
         }
-        assert_eq!(PeerSecurity::check(&silent).unwrap(), Some(error));
+        assert_eq!(PeerSecurity::check(&silent).unwrap_err().to_string(), error);
 
-        // Simulate a node from a release without peer authentication.
-        node.set_cluster_id("c1").unwrap();
-        let problems = PeerSecurity::open(&silent, &node).unwrap().problems();
-        assert!(problems.len() == 1 && problems[0].contains("continues without TLS"), "{problems:?}");
-
-        // Once peer security has been configured, omitting it is an error.
-        let plain = PeerSecurity::open(&config("cluster.allow_plaintext", "true"), &node).unwrap();
+        let plain = PeerSecurity::open(&config("cluster.allow_plaintext", "true")).unwrap();
         assert!(plain.problems().is_empty() && plain.watched().is_none());
-        PeerSecurity::open(&silent, &node).unwrap_err();
 
         let secret = dir.path().join("secret");
         std::fs::write(&secret, "0123456789abcdef0123456789abcdef").unwrap();
         let safe = config("cluster.secret_file", secret.to_str().unwrap());
-        let safe = PeerSecurity::open(&safe, &node).unwrap();
+        let safe = PeerSecurity::open(&safe).unwrap();
         assert!(safe.problems().is_empty() && safe.watched().is_some());
     }
 }

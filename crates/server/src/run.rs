@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use zwerm_config::{Config, log_level_warning};
+use zwerm_config::Config;
 use zwerm_terminal::{on_signal, one_line};
 
 use crate::http_port::HttpPort;
@@ -17,12 +17,14 @@ const BLOCKING_CALLS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Reads the files that the configuration names, without starting a node, and returns warnings about them.
 ///
 /// # Errors
-/// Fails if a certificate, a key, a token, the users file or the policy file cannot be used.
+/// Fails if a certificate, a key, a token, the users file or the policy file cannot be used, or if other hosts
+/// can reach the cluster port and peer security is not configured.
 pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     let listener_warnings = zwerm_gateway::Gateway::check(&settings::gateway(config)?)?;
     span_export::collector(config)?;
     settings::socketio(&config.socketio)?;
     settings::http(config)?;
+    PeerSecurity::check(&config.cluster)?;
     let (policy, policy_warnings) = policy_file::check(config)?;
     let mut warnings: Vec<_> = policy_warnings
         .iter()
@@ -34,12 +36,6 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     warnings.extend(unbound.map(|problem| format!("warning: {}", one_line(&problem))));
     let unverified = unverified_names::warnings(config, &policy);
     warnings.extend(unverified.iter().map(|problem| format!("warning: {}", one_line(problem))));
-    warnings.extend(log_level_warning(&config.log.level).map(|warning| format!("warning: {warning}")));
-    // This is only a warning, because the configuration is still valid for a node from a release without peer
-    // authentication.
-    if let Some(problem) = PeerSecurity::check(&config.cluster)? {
-        warnings.push(format!("a new node will not start with this configuration: {problem}"));
-    }
     if config.http.cert.is_none() && !config.http.bind.ip().to_canonical().is_loopback() {
         warnings.push(format!(
             "warning: http.bind: {} is reachable from other hosts over plain HTTP, so API tokens and dashboard \

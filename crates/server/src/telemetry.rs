@@ -16,7 +16,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, reload};
 use zwerm_admin::ControlError;
-use zwerm_config::{LogConfig, LogFormat, log_filter, log_level_warning};
+use zwerm_config::{LogConfig, LogFormat, log_filter};
 use zwerm_terminal::one_line;
 
 use crate::log_queue::LogQueue;
@@ -48,10 +48,7 @@ struct Level {
 impl Level {
     fn set(&self, level: &str, directives: &str) -> anyhow::Result<()> {
         let invalid = "invalid log level: expected error, warn, info, debug or trace, or a filter such as info,zwerm_gateway=debug";
-        // An empty directive or a mistyped level is a valid filter that hides nearly everything.
-        let is_mistyped =
-            level.split(',').any(|part| part.trim().is_empty()) || log_level_warning(level).is_some();
-        anyhow::ensure!(level.len() <= MAX_LEVEL_BYTES && !is_mistyped, invalid);
+        anyhow::ensure!(level.len() <= MAX_LEVEL_BYTES, invalid);
         let filter = log_filter(directives).context(invalid)?;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if *current != level {
@@ -110,10 +107,6 @@ pub fn start_logging(
     panics::install_hook();
     let current = Mutex::new(config.level.clone());
     LEVEL.get_or_init(|| Level { filter, current, read_configured: Box::new(read_configured) });
-    if let Some(warning) = log_level_warning(&config.level) {
-        // This filter would hide a warning.
-        tracing::error!("{warning}");
-    }
     Ok(())
 }
 

@@ -66,10 +66,11 @@ impl Node {
         let config = format!(
             "[node]\nname = \"node-{side}\"\ndata_dir = {:?}\n\n\
              [cluster]\nlisten = \"{cluster}\"\nadvertise = \"{cluster}\"\npeers = {peers:?}\n\
-             bootstrap_expect = {initial_nodes}\nreplicas = {replicas}\nplain = true\n\n\
+             bootstrap_expect = {initial_nodes}\nreplicas = {replicas}\nallow_plaintext = true\n\n\
              [[listener]]\nkind = \"mqtt\"\nbind = \"{}\"\n\n[[listener]]\nkind = \"ws\"\nbind = \"{}\"\n\n\
              [http]\nbind = \"{}\"\ntoken_file = {:?}\n\n[mqtt]\nallow_anonymous = true\n\n\
-             [socketio]\nopen = true\nrecovery = {RECOVERY_SECS}\nping_interval = 3\nping_timeout = 3\n",
+             [socketio]\nallow_client_commands = true\nrecovery = {RECOVERY_SECS}\n\
+             ping_interval = 3\nping_timeout = 3\n",
             data_dir(dir),
             at(side, MQTT_PORT),
             at(side, WS_PORT),

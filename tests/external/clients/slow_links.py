@@ -52,7 +52,7 @@ def start_nodes(arguments: argparse.Namespace, count: int) -> None:
             node = {{ name = "node-{node}", data_dir = "{arguments.dir}/{node}" }}
             http.bind = "127.0.0.1:{9000 + shift}"
             mqtt = {{ allow_anonymous = true, max_queued_messages = 10 }}
-            socketio = {{ open = true, ping_interval = 1, ping_timeout = {TOLERATED - 1:.0f}, max_payload = "8MiB" }}
+            socketio = {{ allow_client_commands = true, ping_interval = 1, ping_timeout = {TOLERATED - 1:.0f}, max_payload = "8MiB" }}
             [cluster]
             listen = "127.0.0.1:{7100 + shift}"
             peers = {[f"127.0.0.1:{7100 + 100 * peer}" for peer in range(count)]}

@@ -1,6 +1,6 @@
 //! The keys of `[cluster]`.
 
-use zwerm_state_machine::level::{NEWEST, OLDEST};
+use zwerm_state_machine::level::NEWEST;
 
 use super::key::{Key, key, within};
 use crate::Config;
@@ -100,14 +100,14 @@ pub(super) const KEYS: &[Key<Config>] = &[
         ),
     ),
     within(
-        OLDEST as u64,
+        1,
         NEWEST as u64,
         &key(
             "max_level",
             |c| &mut c.cluster.max_level,
-            "Keeps the cluster at this feature level, so that a \
-             [rollback](../operations/upgrades.md#rollback-downgrade) to the previous version remains possible. The \
-             default is the newest feature level that this version supports.",
+            "The highest feature level to which the cluster may rise. Setting it to the current level before an \
+             [upgrade](../operations/upgrades.md) keeps a rollback possible. A value below 7 counts as 7. The default \
+             is the newest level that this version supports.",
         ),
     ),
     within(
