@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde::Serialize;
 
 use crate::metrics::{sample, scrape};
@@ -32,17 +32,18 @@ pub struct PeerCalls {
 }
 
 impl PeerTraffic {
-    /// Sums the counters of the nodes. Returns `None` if there are no addresses, or if a node lacks the counters, as
-    /// earlier releases do.
+    /// Sums the counters of the nodes. Returns `None` if there are no addresses.
     ///
     /// # Errors
-    /// Fails if an address does not serve metrics over plain HTTP.
+    /// Fails if an address does not serve a zwerm node's metrics over plain HTTP.
     pub(crate) async fn scrape(nodes: &[SocketAddr]) -> Result<Option<Self>> {
         let mut total = Self::default();
         for node in nodes {
-            if !total.add(&scrape(*node).await?) {
-                return Ok(None);
-            }
+            let has_counters = total.add(&scrape(*node).await?);
+            ensure!(
+                has_counters,
+                "{node} exports no zwerm_peer_* metrics: expected the HTTP address of a zwerm node"
+            );
         }
         Ok((!nodes.is_empty()).then_some(total))
     }

@@ -16,8 +16,7 @@ const INTRODUCTION: &str = "\
 # Metrics reference
 
 Every node exports these Prometheus metrics at `/metrics`. Counters start at 0 when the node starts.
-[Monitoring](../operations/monitoring.md) recommends alerts, and a few metrics also have a
-[deprecated name](deprecated-names.md).
+[Monitoring](../operations/monitoring.md) recommends alerts.
 
 A metric with the label `shard` is exported only by the leader of that shard, so sum it over all nodes.
 ";
@@ -148,7 +147,6 @@ fn is_complete(metrics: &[Metric<'_>]) -> bool {
 }
 
 fn page(mut metrics: Vec<Metric<'_>>) -> Result<String> {
-    metrics.retain(|metric| !metric.help.starts_with("Deprecated"));
     metrics.sort_by_key(|metric| metric.name);
     let mut page = String::from(INTRODUCTION);
     for (title, _) in SUBJECTS {

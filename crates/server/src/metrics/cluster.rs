@@ -53,13 +53,11 @@ fn suspension_metrics(cluster: &ClusterStatus, out: &mut Exposition) {
 }
 
 fn quorum_metrics(shards: Shards, out: &mut Exposition) {
-    let unavailable = f64::from(shards.unavailable);
     out.gauge(
         "shards_unavailable",
         "Number of unavailable shards, which acknowledge nothing; all of them if this node cannot reach a quorum",
-        unavailable,
+        f64::from(shards.unavailable),
     );
-    out.gauge("shards_standing_still", "Deprecated name of zwerm_shards_unavailable", unavailable);
     out.gauge(
         "shards_one_failure_away",
         "Number of shards at minimum quorum, which one more node failure can make unavailable",

@@ -49,13 +49,11 @@ fn message_metrics(broker: &zwerm_broker::Counters, gateway: &Counters, out: &mu
         ("will", broker.denied_will.get()),
         ("deliver", broker.withheld.get()),
     ];
-    let denied_by = |label| denied.map(|(action, count)| ([(label, action)], count));
     out.counters(
         "acl_denied",
         "Total operations denied by the ACL or because of a reserved topic, by action",
-        denied_by("action"),
+        denied.map(|(action, count)| ([("action", action)], count)),
     );
-    out.counters("refused", "Deprecated name of zwerm_acl_denied_total", denied_by("what"));
     let no_space = broker.rejected_no_space.get();
     let help = "Total messages rejected for lack of disk space or memory";
     out.counter("messages_rejected_no_space", help, no_space);

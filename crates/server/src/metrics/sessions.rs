@@ -38,12 +38,7 @@ pub(super) fn metrics(cluster: &Cluster, status: &ClusterStatus, out: &mut Expos
         "Size of the topics, payloads and properties queued for persistent sessions, in bytes",
         &|shard| shard.backlog().bytes,
     );
-    // Counting visits every session, so it is done once for both names.
-    let offline: Vec<_> =
-        led.iter().map(|(shard, state)| ([("shard", shard.as_str())], offline(state) as f64)).collect();
-    let help = "Number of persistent sessions whose client is offline";
-    out.gauges("durable_sessions_offline", help, offline.iter().copied());
-    out.gauges("durable_sessions_waiting", "Deprecated name of zwerm_durable_sessions_offline", offline);
+    family("durable_sessions_offline", "Number of persistent sessions whose client is offline", &offline);
 }
 
 /// Counts the persistent sessions whose client is offline.
