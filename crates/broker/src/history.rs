@@ -82,7 +82,8 @@ pub enum QueueLoss {
 
 impl QueueLoss {
     /// Returns the text with which the detail of its event starts.
-    fn prefix(self) -> &'static str {
+    #[must_use]
+    pub fn prefix(self) -> &'static str {
         match self {
             Self::Discarded => "session_discarded: ",
             Self::Deleted => "session_deleted: ",
