@@ -9,7 +9,6 @@ import {
   type Room,
 } from "socket.io-adapter";
 
-import { EMITTER_UID } from "./message";
 import type { Settings } from "./options";
 import type { Request } from "./requests";
 import type { Endpoint, Router } from "./router";
@@ -42,10 +41,6 @@ export class ZwermAdapter extends ClusterAdapter implements Endpoint {
     this.namespace = nsp.name;
     router.attach(nsp.name, this);
     this.publish({ type: MessageType.INITIAL_HEARTBEAT });
-  }
-
-  heartbeat(): void {
-    this.publish({ type: MessageType.HEARTBEAT });
   }
 
   override close(): Promise<void> {
@@ -144,7 +139,7 @@ export class ZwermAdapter extends ClusterAdapter implements Endpoint {
 
   /** Returns the rooms of all servers, including the room of each socket's ID. */
   async allRooms(): Promise<Set<Room>> {
-    // A server answers with one entry that has all of its rooms. Version 0.3.0 lists its sockets, with the same result.
+    // A server answers with one entry that has all of its rooms.
     const sockets = (await this.fetchRemoteSockets({ rooms: new Set() }, { roomsOnly: true })) as { rooms: Room[] }[];
     return new Set([...this.rooms.keys(), ...sockets.flatMap(({ rooms }) => rooms)]);
   }
@@ -163,14 +158,11 @@ export class ZwermAdapter extends ClusterAdapter implements Endpoint {
   }
 
   protected override doPublish(message: ClusterMessage): Promise<string> {
-    // `disconnect` handlers still emit in a child namespace that was closed, which version 0.3.0 would count again.
-    if (this.closed) message.uid = EMITTER_UID;
     this.router.link.send(message, null);
     return NO_OFFSET;
   }
 
   protected override doPublishResponse(requesterUid: string, response: ClusterResponse): Promise<void> {
-    if (this.closed) response.uid = EMITTER_UID;
     this.router.link.send(response, requesterUid);
     return DONE;
   }

@@ -1,8 +1,10 @@
 /** Sends events to the clients of Socket.IO servers from any process, with the methods of `@socket.io/redis-emitter`. */
 import { type BroadcastFlags, MessageType, type Room } from "socket.io-adapter";
 
-import { EMITTER_UID, EVENT_PACKET, type Message } from "./message";
+import { EVENT_PACKET, type Message } from "./message";
 
+/** The sender ID in the messages of an emitter, which has no adapter. */
+const EMITTER_UID = "emitter";
 const RESERVED_EVENTS = ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
 
 /** The default for the types of the events, which accepts any. */

@@ -27,9 +27,7 @@ export interface Announcement {
 type Fields = Record<string, unknown>;
 
 export const EVENT_PACKET = 2;
-/** The sender ID that does not count as a server. */
-export const EMITTER_UID = "emitter";
-/** The namespace of an announcement. Version 0.3.0 ignores it, because real names start with a slash. */
+/** The namespace of an announcement. The names of real namespaces start with a slash. */
 const WHOLE_SERVER = "";
 
 export function serverMessage(type: MessageType, clientId: string, data: Announcement): Message {

@@ -28,7 +28,7 @@ export class Presence {
   constructor(
     private readonly settings: Settings,
     private readonly link: Link,
-    private readonly namespaces: ReadonlyMap<string, { heartbeat(): void }>,
+    private readonly namespaces: ReadonlyMap<string, unknown>,
   ) {
     this.roster = new Roster(settings.heartbeatTimeout);
     this.requests = new Requests(this.roster);
@@ -38,10 +38,7 @@ export class Presence {
   start(): void {
     if (this.heartbeats || this.stopped) return;
     this.announce(MessageType.INITIAL_HEARTBEAT, { namespaces: [], wantsNamespaces: true });
-    this.heartbeats = setInterval(() => {
-      this.announce(MessageType.HEARTBEAT);
-      if (this.roster.hasLegacyServer) this.namespaces.forEach((namespace) => namespace.heartbeat());
-    }, this.settings.heartbeatInterval);
+    this.heartbeats = setInterval(() => this.announce(MessageType.HEARTBEAT), this.settings.heartbeatInterval);
   }
 
   stop(): void {
@@ -71,21 +68,17 @@ export class Presence {
     this.requests.refresh();
   }
 
-  /** Handles a greeting, a heartbeat or the end of a namespace. */
+  /** Handles a greeting, a heartbeat, or the start or end of a namespace. */
   receive(sender: string, { message, recipient }: Envelope): void {
     const { type, nsp } = message;
     const announcement = announcementOf(message);
-    const isGreeting = type === MessageType.INITIAL_HEARTBEAT;
     if (type === MessageType.ADAPTER_CLOSE) {
       this.roster.remove(sender, nsp);
       this.requests.refresh();
     } else if (announcement) {
-      this.receiveAnnouncement(sender, announcement, isGreeting, recipient);
+      this.receiveAnnouncement(sender, announcement, type === MessageType.INITIAL_HEARTBEAT, recipient);
     } else {
       this.roster.add(sender, nsp);
-      if (!this.roster.isLegacy(sender)) return;
-      if (isGreeting) this.namespaces.get(nsp)?.heartbeat();
-      else this.requests.discover(sender);
     }
   }
 

@@ -5,8 +5,8 @@ interface Server {
   namespaces: Set<string>;
   /** Whether `namespaces` started from a whole list, and has missed no change since. */
   complete: boolean;
-  /** The highest epoch in its announcements. Version 0.3.0 sends none. */
-  epoch: number | undefined;
+  /** The highest epoch in its announcements. */
+  epoch: number;
   /** Whether its will has arrived, and nothing since. It keeps its namespaces in case it was only disconnected. */
   exited: boolean;
   silentMs: number;
@@ -20,15 +20,6 @@ export class Roster {
   private readonly servers = new Map<string, Server>();
 
   constructor(private readonly timeoutMs: number) {}
-
-  /** Whether some server needs a heartbeat from each namespace, as version 0.3.0 does. */
-  get hasLegacyServer(): boolean {
-    return [...this.servers.keys()].some((id) => this.isLegacy(id));
-  }
-
-  isLegacy(id: string): boolean {
-    return this.servers.get(id)?.epoch === undefined;
-  }
 
   /** Records that a frame has arrived, and whether messages before it were lost. */
   hear(id: string, afterLoss: boolean): void {
@@ -58,7 +49,7 @@ export class Roster {
   /** Records a will, unless the server's next connection has overtaken it. */
   exit(id: string, epoch: number): void {
     const server = this.servers.get(id);
-    if (server && epoch >= (server.epoch ?? 0)) server.exited = true;
+    if (server && epoch >= server.epoch) server.exited = true;
   }
 
   /** Lets time pass, and forgets the servers that were silent for too long. */
@@ -81,7 +72,7 @@ export class Roster {
   private entry(id: string): Server {
     let server = this.servers.get(id);
     if (!server) {
-      server = { namespaces: new Set(), complete: false, epoch: undefined, exited: false, silentMs: 0 };
+      server = { namespaces: new Set(), complete: false, epoch: 0, exited: false, silentMs: 0 };
       this.servers.set(id, server);
     }
     return server;

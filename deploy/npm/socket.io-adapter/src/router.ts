@@ -21,7 +21,6 @@ const CLOSE_POLL_MS = 10;
 /** The adapter of one namespace. */
 export interface Endpoint {
   receive(message: ClusterMessage): void;
-  heartbeat(): void;
   close(): Promise<void>;
 }
 

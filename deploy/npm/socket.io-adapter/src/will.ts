@@ -1,7 +1,4 @@
-/**
- * The will of a server: a frame with the sequence number 0 and one message, which closes the whole server. Version 0.3.0
- * discards it as a duplicate.
- */
+/** The will of a server: a frame with the sequence number 0 and one message, which closes the whole server. */
 import { MessageType } from "socket.io-adapter";
 
 import { type Batch, encodeBatch, type Fragment } from "./frame";

@@ -17,7 +17,7 @@ function setUp(t: TestContext) {
   /** The namespace of each message. */
   const sent: string[] = [];
   const link = { clientId: "own", epoch: 0, send: ({ nsp }: Message) => sent.push(nsp) } as unknown as Link;
-  const namespaces = new Map(["/", "/a"].map((name) => [name, { heartbeat: () => sent.push(name) }]));
+  const namespaces = new Map(["/", "/a"].map((name) => [name, {}]));
   const presence = new Presence(SETTINGS, link, namespaces);
   presence.start();
   sent.length = 0;
@@ -27,17 +27,16 @@ function setUp(t: TestContext) {
   return { presence, sent, announce };
 }
 
-test("one heartbeat covers all namespaces, unless a server has version 0.3.0", (t) => {
+test("one heartbeat covers all namespaces", (t) => {
   const { presence, sent, announce } = setUp(t);
-  announce("new", HEARTBEAT, "own");
-  presence.receive("new", { message: { type: INITIAL_HEARTBEAT, uid: "x", nsp: "/a" }, recipient: null });
+  announce("known", HEARTBEAT, "own");
+  // A server's first message to arrive can be the start of a namespace, if its greeting preceded the subscription.
+  for (const sender of ["known", "unknown"]) {
+    presence.receive(sender, { message: { type: INITIAL_HEARTBEAT, uid: "x", nsp: "/a" }, recipient: null });
+  }
+  assert.deepEqual(presence.roster.members("/a"), ["known", "unknown"]);
   t.mock.timers.tick(SETTINGS.heartbeatInterval);
-  assert.deepEqual(sent.splice(0), [""]);
-
-  presence.receive("old", { message: { type: INITIAL_HEARTBEAT, uid: "y", nsp: "/a" }, recipient: null });
-  assert.deepEqual(sent.splice(0), ["/a"]);
-  t.mock.timers.tick(SETTINGS.heartbeatInterval);
-  assert.deepEqual(sent, ["", "/", "/a"]);
+  assert.deepEqual(sent, [""]);
 });
 
 test("a request before the connection waits for the servers that answer the greeting, and for no later one", (t) => {
