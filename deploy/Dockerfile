@@ -1,7 +1,7 @@
 # The zwerm image. Build it with BuildKit from the repository root:
-#   docker build -f deploy/Dockerfile -t zwerm:0.6.0 .
+#   docker build -f deploy/Dockerfile -t zwerm:0.7.0 .
 # For a multi-platform image:
-#   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/zwerm:0.6.0 --push .
+#   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/zwerm:0.7.0 --push .
 # The runtime image's C library must be at least as new as that of the build stage.
 
 # The compiler runs natively on the build platform, and cross-compiles if the target differs.

@@ -5,7 +5,7 @@
 # The nodes serve MQTT on ports 1883 to 1885, and health, metrics and status on ports 8080 to 8082.
 
 x-node: &node
-  image: zwerm:0.6.0
+  image: zwerm:0.7.0
   # The image is built or loaded locally.
   pull_policy: never
   command: ["serve", "--config", "/etc/zwerm/zwerm.toml"]

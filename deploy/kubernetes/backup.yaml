@@ -37,7 +37,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: registry.example/zwerm:0.6.0
+              image: registry.example/zwerm:0.7.0
               args: [ctl, backup, /backup/$(POD).zwermbak, --http, "http://zwerm-headless:8080", --token-file, /token/token]
               env:
                 - name: POD

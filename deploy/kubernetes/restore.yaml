@@ -30,7 +30,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: restore
-          image: registry.example/zwerm:0.6.0
+          image: registry.example/zwerm:0.7.0
           args: [restore, /backup/FILE, --data-dir, /data]
           securityContext:
             allowPrivilegeEscalation: false

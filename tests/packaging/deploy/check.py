@@ -45,8 +45,8 @@ def helm(*arguments):
     return done.stdout if done.returncode == 0 else refuse(done.stderr.strip())
 
 
-def render(*arguments):
-    text = helm("template", "zwerm", CHART, "--namespace", "mqtt", *arguments)
+def render(*arguments, chart=CHART):
+    text = helm("template", "zwerm", chart, "--namespace", "mqtt", *arguments)
     return Rendered([thing for thing in yaml.safe_load_all(text) if thing])
 
 
@@ -101,6 +101,18 @@ class Checks:
         self.report.check("extra settings reach the pods and the Service", self._extras)
         self.report.check("the files of backends and revocation lists come from their Secrets", self._identity)
         self.report.check("the README's values for existing accounts render", self._readme)
+        self.report.check("helm upgrade --reuse-values works from the previous release", self._reused_values)
+
+    def _reused_values(self) -> None:
+        """With that flag, Helm replaces the chart's defaults with those of the installed chart."""
+        with tempfile.TemporaryDirectory() as folder:
+            chart = shutil.copytree(CHART, pathlib.Path(folder) / "zwerm")
+            shutil.copy(HERE / "released-values.yaml", chart / "values.yaml")
+            for values in sorted((CHART / "ci").glob("*-values.yaml")):
+                rendered = render("-f", values, "--is-upgrade", chart=chart)
+                for thing in rendered.things:
+                    by_schema(thing, VERSIONS[-1])
+                self.accepted(rendered.config, rendered.environment(0))
 
     def _identity(self) -> None:
         rendered = render("-f", CHART / "ci/identity-values.yaml")
@@ -148,7 +160,7 @@ class Checks:
     def _user_ids(self):
         names = ("runAsUser", "runAsGroup", "fsGroup")
         for context, expected in [
-            (None, dict.fromkeys(names, 10001)),  # as after `helm upgrade --reuse-values`
+            ({}, dict.fromkeys(names, 10001)),
             (dict.fromkeys(names, 1000680000), dict.fromkeys(names, 1000680000)),
             (dict.fromkeys(names), {}),
         ]:
@@ -228,15 +240,11 @@ class Checks:
         three, five = template(), template("--set", "replicas=5")
         if three != five:
             refuse("the pods of 3 and of 5 differ, so scaling would restart them")
-        if any(three == template("--set", f"cluster.{name}=accept") for name in ("allowPlaintext", "plain")):
+        if three == template("--set", "cluster.allowPlaintext=accept"):
             refuse("the last step to TLS would not reach the pods")
-        template("--set", "cluster.secretName=", "--is-upgrade")  # of a release from before there was one
         token = ("--set", "http.tokenSecret.name=x")
         if template(*token) != template(*token, "--set", "connectors.definitions=x"):
             refuse("changing the connectors would restart the pods")
-        template("--set", "connectors=null,gateway=null")  # as after `helm upgrade --reuse-values`
-        if three != template("--set", "auth.postgres=null,auth.http=null,tls.clients.crl=null,config.authPostgres=null"):
-            refuse("the values of an earlier release would render other pods")
         if three == template("--set", "config.mqtt.max_qos=1"):
             refuse("a changed configuration would not reach the pods")
 
@@ -287,7 +295,7 @@ class Checks:
         (self.files / "connectors.toml").write_text(rendered.one("ConfigMap")["data"]["connectors.toml"])
         environment = clean | {variable["name"]: local(variable["value"]) for variable in container["env"]}
         environment["ZWERM_HTTP"] = inside["ZWERM_HTTP"]
-        # Like the Job, this retries, because a new cluster needs a moment to reach its feature level.
+        # Like the Job, this retries.
         until = time.monotonic() + 60
         while (done := run(self.zwerm, *map(local, container["args"]), env=environment)).returncode:
             if time.monotonic() > until:
@@ -348,7 +356,7 @@ class Checks:
 
         def walk(schema, values, path):
             for name, inner in schema.get("properties", {}).items():
-                if path == "" and name == "global" or path == ".config" or path == ".affinity" or "deprecated" in inner:
+                if path == "" and name == "global" or path == ".config" or path == ".affinity":
                     continue
                 if name not in values:
                     refuse(f"values.yaml does not say {path}.{name}")
@@ -371,8 +379,8 @@ class Checks:
                     refuse(f"{name}: add it to config.{section} in values.schema.json, or to ELSEWHERE in check.py")
         for section, schema in known.items():
             text = (ROOT / "docs/reference/configuration.md").read_text()
-            for key, inner in schema["properties"].items():
-                if f"| `{key}` |" not in text and "deprecated" not in inner:
+            for key in schema["properties"]:
+                if f"| `{key}` |" not in text:
                     refuse(f"config.{section}.{key} is no key of docs/reference/configuration.md")
         return f"{count} keys"
 
@@ -585,11 +593,13 @@ WRONG = [
     ("--set cluster.bootstrapExpect=5", "wait forever"),
     ("--set cluster.secretName=", "pods must authenticate each other"),
     ("--set cluster.certificateSecret=x", "mutually exclusive"),
-    ("--set cluster.plain=true", "disables TLS between nodes"),
-    ("--set cluster.plain=accept,cluster.secretName=", "for migrating to TLS"),
+    ("--set cluster.secretName= --is-upgrade", "pods must authenticate each other"),
     ("--set cluster.allowPlaintext=true", "disables TLS between nodes"),
-    ("--set cluster.allowPlaintext=false,cluster.plain=accept", "set only cluster.allowPlaintext"),
-    ("--set cluster.plain=maybe", "value must be one of"),
+    ("--set cluster.allowPlaintext=accept,cluster.secretName=", "for migrating to TLS"),
+    ("--set cluster.allowPlaintext=maybe", "value must be one of"),
+    ("--set cluster.plain=true", "additional properties 'plain' not allowed"),
+    ("--set config.limits.client_messages=1", "additional properties 'client_messages' not allowed"),
+    ("--set podSecurityContext=null", "missing property 'podSecurityContext'"),
     ("--kube-version 1.29.0", "which is incompatible with Kubernetes"),
 ]
 

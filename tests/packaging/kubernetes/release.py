@@ -191,7 +191,7 @@ class Release:
             said = self.status(pod)
             up = [node["name"] for node in said["nodes"] if node["state"] == "up" and not node.get("suspended")]
             shards = said.get("shards", {})
-            if len(up) != count or len(said["nodes"]) != count or shards.get("standing_still") or (
+            if len(up) != count or len(said["nodes"]) != count or shards.get("unavailable") or (
                     count >= 3 and shards.get("one_failure_away")):
                 raise AssertionError(f"{name} says: up {up} of {len(said['nodes'])} nodes, shards {shards}")
         return True

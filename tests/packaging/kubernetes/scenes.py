@@ -302,7 +302,7 @@ def scaled_without_rights(stage):
 
         def safe():
             shards = release.status(release.pod(0))["shards"]
-            return not shards["one_failure_away"] and not shards["standing_still"]
+            return not shards["one_failure_away"] and not shards["unavailable"]
         until("the shards have their replicas on the others", safe)
         release.ctl(0, "node", "remove", "zwerm-3")
     release.uninstall()
@@ -505,7 +505,7 @@ def restricted(stage):
         {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "nothing", "namespace": "restricted"},
          "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}}))
     release = Release("restricted", values={"networkPolicy": {"egress": []}})
-    refused = release.kubectl("run", "careless", "--image=docker.io/library/zwerm:0.6.0", ok=False)
+    refused = release.kubectl("run", "careless", "--image=docker.io/library/zwerm:0.7.0", ok=False)
     if "violates PodSecurity" not in refused.stderr:
         raise AssertionError(f"the standard is not enforced: {refused.stdout}{refused.stderr}")
     release.install()
@@ -543,26 +543,29 @@ def reaches(pod, port):
 
 @scene("upgraded from the version before and back", own=True)
 def versions(stage):
-    """Back is possible until the feature level has risen, so that is held at first."""
-    release = Release("versions", values={"image": {"tag": "before"}}, chart=KEPT / "run/before/deploy/helm/zwerm")
+    """Both versions have the same feature level, so the rollback needs no `cluster.max_level`."""
+    before = KEPT / "run/before/deploy/helm/zwerm"
+    release = Release("versions", values={"image": {"tag": "before"}}, chart=before)
     release.install()
 
-    def change(chart, tag, **cluster_keys):
-        release.chart = chart
-        release.values["config"] = {"cluster": cluster_keys}
-        release.upgrade({"image": {"tag": tag}})
+    def versions_and_levels():
         release.settled()
-        return release.status(release.pod(0))["levels"]["cluster"]
-    before = release.chart
+        statuses = [release.status(pod) for pod in release.pods().values()]
+        return {(status["version"], status["levels"]["cluster"]) for status in statuses}
+
+    def expect(version):
+        if (found := versions_and_levels()) != {(version, 7)}:
+            raise AssertionError(f"expected version {version} at feature level 7 on all pods, found {found}")
+
     with stage.load(release):
-        old = release.status(release.pod(0))["levels"]["cluster"]
-        for chart, tag in ((CHART, ""), (before, "before"), (CHART, "")):
-            if (level := change(chart, tag, max_level=old)) != old:
-                raise AssertionError(f"the level rose from {old} to {level} although it was held")
-        change(CHART, "")
-        # A version that adds no feature level stays at the old one.
-        newest = release.status(release.pod(0))["levels"]["newest"]
-        until(f"feature level {newest}", lambda: release.status(release.pod(0))["levels"]["cluster"] == newest)
+        expect("0.6.0")
+        # An empty tag selects the chart's version.
+        release.helm("upgrade", release.name, CHART, "--reuse-values", "--set", "image.tag=")
+        expect("0.7.0")
+        for chart, tag, version in ((before, "before", "0.6.0"), (CHART, "", "0.7.0")):
+            release.chart = chart
+            release.upgrade({"image": {"tag": tag}})
+            expect(version)
     release.uninstall()
 
 

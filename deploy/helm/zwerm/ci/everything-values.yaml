@@ -8,7 +8,7 @@ cluster:
   allowPlaintext: accept
 image:
   repository: registry.example/mqtt/zwerm
-  tag: 0.6.0-rc1
+  tag: 0.7.0-rc1
   digest: sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
   pullPolicy: Always
   pullSecrets: [registry]

@@ -1,6 +1,6 @@
 {{/*
 The files of the authentication backends, as a JSON list. Each comes from one key of a Secret, and is the value of one
-setting. `helm upgrade --reuse-values` omits the defaults of new values, so they are repeated here.
+setting. `key` names the file, and also selects the key of the Secret unless the value has a `key` of its own.
 */}}
 {{- define "zwerm.backendFiles" -}}
 {{- $known := list
@@ -12,7 +12,7 @@ setting. `helm upgrade --reuse-values` omits the defaults of new values, so they
   (dict "backend" "http" "value" "caSecret" "setting" "ca" "key" "ca.crt") -}}
 {{- $files := list -}}
 {{- range $known -}}
-{{- $secret := dig .backend .value (dict) $.Values.auth -}}
+{{- $secret := index $.Values.auth .backend .value -}}
 {{- if $secret.name -}}
 {{- $files = append $files (merge (dict "path" (printf "%s-%s" .backend .key)) $secret .) -}}
 {{- end -}}
@@ -24,7 +24,7 @@ setting. `helm upgrade --reuse-values` omits the defaults of new values, so they
 {{- define "zwerm.crlSource" -}}
 {{- with .Values.tls.clients.crl -}}
 {{- if or .configMap .secretName -}}
-{{- $items := list (dict "key" (.key | default "ca.crl") "path" "ca.crl") -}}
+{{- $items := list (dict "key" .key "path" "ca.crl") -}}
 {{- dict (ternary "secret" "configMap" (empty .configMap)) (dict "name" (or .configMap .secretName) "items" $items) | toJson -}}
 {{- end -}}
 {{- end -}}

@@ -77,30 +77,25 @@
 {{- if and .secretName .certificateSecret -}}
 {{- fail "cluster.secretName and cluster.certificateSecret are mutually exclusive: set only one" -}}
 {{- end -}}
-{{- if and .plain (not (kindIs "invalid" .allowPlaintext)) -}}
-{{- fail "cluster.plain is a deprecated name of cluster.allowPlaintext; set only cluster.allowPlaintext" -}}
-{{- end -}}
-{{- $plaintext := or .allowPlaintext .plain -}}
 {{- $proof := or .secretName .certificateSecret -}}
-{{- if and $proof (eq (toString $plaintext) "true") -}}
+{{- if and $proof (eq (toString .allowPlaintext) "true") -}}
 {{- fail "cluster.allowPlaintext=true disables TLS between nodes: remove it, or set it to accept while migrating between plaintext and TLS" -}}
 {{- end -}}
-{{- if and (not $proof) (eq (toString $plaintext) "accept") -}}
+{{- if and (not $proof) (eq (toString .allowPlaintext) "accept") -}}
 {{- fail "cluster.allowPlaintext=accept is for migrating to TLS: set cluster.secretName" -}}
 {{- end -}}
-{{/* Upgrades are exempt, so that releases without TLS between nodes keep running. Their log and status explain how to enable it. */}}
-{{- if not (or $proof $plaintext $.Release.IsUpgrade) -}}
+{{- if not (or $proof .allowPlaintext) -}}
 {{- fail "pods must authenticate each other: set cluster.secretName (see values.yaml for how to create the Secret) or cluster.certificateSecret, or set cluster.allowPlaintext=true, which gives anyone who can reach clusterPort full control of the cluster" -}}
 {{- end -}}
 {{- end -}}
-{{- if and (include "zwerm.httpsSecret" .) (not .Values.http.tokenSecret.name) -}}
+{{- if and .Values.http.certificateSecret.name (not .Values.http.tokenSecret.name) -}}
 {{- fail "http.certificateSecret requires http.tokenSecret, because `zwerm ctl` then reaches even its own pod by name instead of over loopback" -}}
 {{- end -}}
-{{- if and (include "zwerm.connectors" .) (not .Values.http.tokenSecret.name) -}}
+{{- if and .Values.connectors.definitions (not .Values.http.tokenSecret.name) -}}
 {{- fail "connectors.definitions requires http.tokenSecret, because the hook that applies them runs in its own pod" -}}
 {{- end -}}
-{{- with include "zwerm.connectorSecret" . -}}
-{{- $own := list $.Values.cluster.secretName $.Values.cluster.certificateSecret $.Values.http.tokenSecret.name (include "zwerm.httpsSecret" $) $.Values.tls.secretName $.Values.auth.usersSecret.name $.Values.auth.policySecret -}}
+{{- with .Values.connectors.secretName -}}
+{{- $own := list $.Values.cluster.secretName $.Values.cluster.certificateSecret $.Values.http.tokenSecret.name $.Values.http.certificateSecret.name $.Values.tls.secretName $.Values.auth.usersSecret.name $.Values.auth.policySecret -}}
 {{- range $backendFiles }}{{ if ne .setting "ca" }}{{ $own = append $own .name }}{{ end }}{{ end -}}
 {{- if has . $own -}}
 {{- fail "connectors.secretName also holds credentials of the cluster, which a connector could send to another system: give the connectors a Secret of their own" -}}

@@ -58,7 +58,7 @@ client_certificate = {{ .certificate | quote }}
 certificate_as_username = {{ .asUsername }}
 {{- if include "zwerm.crlSource" $ }}
 crl = "/etc/zwerm/crl/ca.crl"
-crl_reject_expired = {{ .crl.rejectExpired | default false }}
+crl_reject_expired = {{ .crl.rejectExpired }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -70,7 +70,7 @@ bind = {{ printf "%s:%d" .Values.bindAddress (int .Values.httpPort) | quote }}
 {{- if .Values.http.tokenSecret.name }}
 token_file = "/etc/zwerm/token/token"
 {{- end }}
-{{- if include "zwerm.httpsSecret" . }}
+{{- if .Values.http.certificateSecret.name }}
 cert = "/etc/zwerm/https/tls.crt"
 key = "/etc/zwerm/https/tls.key"
 {{- end }}
@@ -192,9 +192,6 @@ peer_names = [{{ printf "*.%s" (include "zwerm.podDomain" $) | quote }}]
 {{- end }}
 {{- if .allowPlaintext }}
 allow_plaintext = {{ .allowPlaintext | toJson }}
-{{- else if .plain }}
-{{- /* The deprecated name is passed on as it is, because pods with an older image may restart during an upgrade. */}}
-plain = {{ .plain | toJson }}
 {{- end }}
 {{- end }}
 {{- if .Values.serviceAccount.readsStatefulSet }}

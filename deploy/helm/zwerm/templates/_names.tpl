@@ -42,20 +42,6 @@ previously set it to the Kubernetes default of one pod.
 {{- printf "%s.%s.svc.%s" (include "zwerm.headless" .) .Release.Namespace .Values.cluster.domain -}}
 {{- end -}}
 
-{{/* The name of the Secret for HTTPS, or nothing. After `helm upgrade --reuse-values`, the key may be absent. */}}
-{{- define "zwerm.httpsSecret" -}}
-{{- with .Values.http.certificateSecret }}{{ .name }}{{ end -}}
-{{- end -}}
-
-{{/* The definitions of the connectors and the name of their Secret, or nothing. The key may be absent here too. */}}
-{{- define "zwerm.connectors" -}}
-{{- with .Values.connectors }}{{ with .definitions }}{{ . }}{{ end }}{{ end -}}
-{{- end -}}
-
-{{- define "zwerm.connectorSecret" -}}
-{{- with .Values.connectors }}{{ with .secretName }}{{ . }}{{ end }}{{ end -}}
-{{- end -}}
-
 {{- define "zwerm.serviceAccount" -}}
 {{- .Values.serviceAccount.name | default (ternary (include "zwerm.fullname" .) "default" .Values.serviceAccount.create) -}}
 {{- end -}}

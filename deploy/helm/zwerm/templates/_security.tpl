@@ -1,11 +1,7 @@
-{{/* The security context of every pod. After `helm upgrade --reuse-values`, the value may be absent. */}}
+{{/* The security context of every pod. */}}
 {{- define "zwerm.podSecurityContext" -}}
-{{- $given := .Values.podSecurityContext -}}
-{{- if kindIs "invalid" $given -}}
-{{- $given = dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 -}}
-{{- end -}}
 {{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
-{{- range $key, $value := $given -}}
+{{- range $key, $value := .Values.podSecurityContext -}}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $context $key $value }}{{ end -}}
 {{- end -}}
 {{- toYaml $context -}}

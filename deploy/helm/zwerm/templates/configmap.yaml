@@ -12,6 +12,6 @@ data:
     {{- include "zwerm.config" . | nindent 4 }}
 {{/* Separates the two parts with a blank line. */}}
     {{- include "zwerm.formation" . | nindent 4 }}
-  {{- with include "zwerm.connectors" . }}
+  {{- with .Values.connectors.definitions }}
   connectors.toml: {{ . | toJson }}
   {{- end }}

@@ -1,5 +1,5 @@
-{{- if include "zwerm.connectors" . -}}
-{{- $https := include "zwerm.httpsSecret" . -}}
+{{- if .Values.connectors.definitions -}}
+{{- $https := .Values.http.certificateSecret.name -}}
 # Applies `connectors.definitions`. It is retried until the cluster is ready, and kept with its log until the next run.
 apiVersion: batch/v1
 kind: Job
@@ -97,7 +97,7 @@ spec:
           secret:
             secretName: {{ $https }}
             items:
-              - key: {{ .Values.http.certificateSecret.caKey | default "ca.crt" }}
+              - key: {{ .Values.http.certificateSecret.caKey }}
                 path: ca.crt
         {{- end }}
 {{- end }}

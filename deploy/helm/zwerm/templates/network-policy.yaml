@@ -27,7 +27,7 @@ spec:
       {{- with .Values.networkPolicy.http }}
       from:
         {{- toYaml . | nindent 8 }}
-        {{- if include "zwerm.connectors" $ }}
+        {{- if $.Values.connectors.definitions }}
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: {{ include "zwerm.name" $ }}-connectors

@@ -19,14 +19,14 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
-      {{- if include "zwerm.httpsSecret" . }}
+      {{- if .Values.http.certificateSecret.name }}
       scheme: https
       tlsConfig:
         # Prometheus connects to the IP addresses of the pods, which all have the same wildcard certificate.
         serverName: {{ include "zwerm.fullname" . }}-0.{{ include "zwerm.podDomain" . }}
         ca:
           secret:
-            name: {{ include "zwerm.httpsSecret" . }}
-            key: {{ .Values.http.certificateSecret.caKey | default "ca.crt" }}
+            name: {{ .Values.http.certificateSecret.name }}
+            key: {{ .Values.http.certificateSecret.caKey }}
       {{- end }}
 {{- end }}

@@ -33,7 +33,7 @@ spec:
     - name: {{ $kind }}
       port: {{ int (index $.Values.listeners $kind).port }}
       targetPort: {{ $kind }}
-      {{- if and (eq $kind "ws") (($.Values.gateway).ws).parentRefs }}
+      {{- if and (eq $kind "ws") ($.Values.gateway.ws).parentRefs }}
       # Some Gateways reject WebSocket upgrades without this.
       appProtocol: kubernetes.io/ws
       {{- end }}
@@ -61,7 +61,7 @@ spec:
     - name: http
       port: {{ int .Values.httpPort }}
       targetPort: http
-      {{- if include "zwerm.httpsSecret" . }}
+      {{- if .Values.http.certificateSecret.name }}
       # Istio would otherwise conclude from the name that the port has no TLS.
       appProtocol: https
       {{- end }}

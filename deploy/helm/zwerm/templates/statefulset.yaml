@@ -1,5 +1,5 @@
 {{- $listening := include "zwerm.listening" . | fromJsonArray -}}
-{{- $https := include "zwerm.httpsSecret" . -}}
+{{- $https := .Values.http.certificateSecret.name -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -32,7 +32,7 @@ spec:
       annotations:
         # The checksums exclude the bootstrap settings, so that changing `replicas` does not restart any pod.
         checksum/config: {{ include "zwerm.config" . | sha256sum }}
-        checksum/cluster: {{ list .Values.config.cluster .Values.clusterPort (or .Values.cluster.allowPlaintext .Values.cluster.plain false) | toJson | sha256sum }}
+        checksum/cluster: {{ list .Values.config.cluster .Values.clusterPort (or .Values.cluster.allowPlaintext false) | toJson | sha256sum }}
         {{- if not (hasKey (.Values.podAnnotations | default dict) "kubectl.kubernetes.io/default-container") }}
         # `kubectl exec` would otherwise select a sidecar that was injected as the first container.
         kubectl.kubernetes.io/default-container: zwerm
@@ -120,7 +120,7 @@ spec:
             - name: ZWERM_HTTP
               value: https://$(ZWERM_NODE__NAME).{{ include "zwerm.podDomain" . }}:{{ int .Values.httpPort }}
             - name: ZWERM_CAFILE
-              value: /etc/zwerm/https/{{ .Values.http.certificateSecret.caKey | default "ca.crt" }}
+              value: /etc/zwerm/https/{{ .Values.http.certificateSecret.caKey }}
             {{- else }}
             - name: ZWERM_HTTP
               value: http://{{ ternary "[::1]" "127.0.0.1" (eq .Values.bindAddress "[::]") }}:{{ int .Values.httpPort }}
@@ -247,7 +247,7 @@ spec:
               mountPath: /etc/zwerm/backends
               readOnly: true
             {{- end }}
-            {{- if include "zwerm.connectorSecret" . }}
+            {{- if .Values.connectors.secretName }}
             # Connectors can read every file in this directory, so no other Secret may be mounted below it.
             - name: connector-secrets
               mountPath: /etc/zwerm/secrets
@@ -349,7 +349,7 @@ spec:
                       path: {{ .path }}
               {{- end }}
         {{- end }}
-        {{- with include "zwerm.connectorSecret" . }}
+        {{- with .Values.connectors.secretName }}
         - name: connector-secrets
           secret:
             secretName: {{ . }}
