@@ -42,7 +42,6 @@ class Cluster:
         for node in self.nodes:
             node.check()
             node.kill()
-            node.binary = self.settings.binary
         await self.start()
 
     async def watch(self) -> None:

@@ -19,9 +19,6 @@ from connection import Connection, Refused
 from mqtt_client import Client, Inbox
 from packets import DAY, FIRST_ERROR, Connect, Message
 
-# An earlier version refuses nothing, so it is stopped at this share of the limit, just before it would throttle.
-EARLIER_VERSION_SHARE = 0.74
-
 
 class Load:
     """The phases run in the order of their methods. Topics and client IDs start with `name`, so that loads can mix."""
@@ -89,9 +86,6 @@ class Load:
         return hex(packets.QUOTA_EXCEEDED) in self.refused
 
     def target_reached(self) -> str | None:
-        if self.settings.filled_by:
-            is_filled = self.admin_node.rss() >= EARLIER_VERSION_SHARE * self.settings.memory_bytes
-            return "filled the earlier version" if is_filled else None
         factor = self.settings.factor
         # Neither a few early refusals nor those of a node that is only busy show how much state fits.
         surplus = self.refused[hex(packets.QUOTA_EXCEEDED)] if self.stores_state else self.refused.total()

@@ -27,7 +27,7 @@ class Node:
         self.mqtt_port, self.websocket_port, self.http_port = (next(network.ports) for _ in range(3))
         self.peer_address = f"{network.peer_host(index)}:{next(network.ports)}"
         self.cgroups = Cgroups(f"{root.name}-{self.name}", settings, cleanup)
-        self.binary = settings.filled_by or settings.binary
+        self._binary = settings.binary
         self.peak_rss = self.peak_charge = 0
         self._sockets = None
         if settings.charge_sockets:
@@ -83,7 +83,7 @@ bind = "{LOOPBACK}:{self.websocket_port}"
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ZWERM_")}
         if not self.cgroups.memory:
             environment["ZWERM_LIMITS__MEMORY"] = f"{self._settings.memory_bytes // MIB}MiB"
-        command = [str(self.binary), "serve", "--config", str(self._config)]
+        command = [str(self._binary), "serve", "--config", str(self._config)]
         command = self.cgroups.wrap(self._sockets.wrap(command) if self._sockets else command)
         with self.log.open("ab") as log, self._network.inside(self._index):
             self._process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)

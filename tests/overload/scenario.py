@@ -50,7 +50,7 @@ class Scenario:
         await self._timed("prepare", load.prepare())
         await self._timed("push", load.overload())
         require(load.had_effect(), "nothing was acknowledged")
-        if load.fills_memory and not load.settings.filled_by:
+        if load.fills_memory:
             require(load.was_refused(), "the cluster never became full; it may need more --seconds")
             await self._timed("largest packet", load.publish_largest())
         await self._timed("settle", load.settle())

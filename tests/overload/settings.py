@@ -9,8 +9,6 @@ MIB = 1 << 20
 @dataclass(frozen=True)
 class Settings:
     binary: Path
-    filled_by: Path | None
-    """An earlier version that runs until the restart."""
     nodes: int
     factor: int
     charge_sockets: bool
