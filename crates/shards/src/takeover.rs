@@ -356,7 +356,7 @@ impl Takeovers {
 
     /// Handles a takeover request from another node, and relays it if it is addressed to a third.
     pub async fn handle_kick(&self, request: KickRequest) -> KickReply {
-        let target = Some(request.node).filter(|node| *node != 0 && *node != self.context.own.id);
+        let target = Some(request.node).filter(|node| *node != self.context.own.id);
         // A relaying node may have an older connection itself.
         self.close_local(&request).await;
         let outcome = match target {
