@@ -20,7 +20,6 @@ pub(super) fn restrict_claim(
     kind: ClientKind,
     claim: &mut Claim,
 ) -> Result<(), AttachError> {
-    let cluster = &context.cluster;
     if kind == ClientKind::Connector {
         return Ok(());
     }
