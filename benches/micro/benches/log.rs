@@ -17,7 +17,7 @@ use zwerm_store::{Stores, SyncMode};
 
 /// Starts one node that leads `groups` Raft groups.
 async fn start_leader(dir: &std::path::Path, groups: u32) -> (Host, Vec<Group>) {
-    let stores = Stores::open_dir(dir, 32 << 20, SyncMode::Fsync, 1, |_| Ok(true)).expect("opens");
+    let stores = Stores::open_dir(dir, 32 << 20, SyncMode::Fsync, 1).expect("opens");
     let network = MemoryNetwork::new();
     let host = Host::start(1, Config::default(), stores, network.socket(1)).await.expect("starts");
     network.attach(host.clone());

@@ -33,8 +33,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
     let network = MemoryNetwork::new();
     let mut hosts = Vec::new();
     for node in 1..=3 {
-        let stores =
-            Stores::open_dir(&root.join(node.to_string()), 32 << 20, SyncMode::Fsync, 1, |_| Ok(true))?;
+        let stores = Stores::open_dir(&root.join(node.to_string()), 32 << 20, SyncMode::Fsync, 1)?;
         let host = Host::start(node, Config::default(), stores, network.socket(node)).await?;
         network.attach(host.clone());
         for group in 0..GROUPS {

@@ -204,7 +204,7 @@ impl Cluster {
     /// # Errors
     /// See [`ReplicasError`].
     pub async fn set_replicas(&self, replicas: u32) -> Result<(), ReplicasError> {
-        set_replicas(&self.control, &self.proposals, replicas).await
+        set_replicas(&self.proposals, replicas).await
     }
 
     /// Changes the access policy and returns its new version once all nodes that are up have applied it.
@@ -225,7 +225,7 @@ impl Cluster {
         change: set_credentials::Change,
         by: String,
     ) -> Result<(), CredentialsError> {
-        change_credentials(&self.control, &self.proposals, change, by).await
+        change_credentials(&self.proposals, change, by).await
     }
 
     /// Resolves when this node has been decommissioned or removed, and should exit. Its volume is then obsolete, and a

@@ -76,6 +76,6 @@ impl ClusterData {
         change: set_connector::Change,
         by: &str,
     ) -> Result<(), ConnectorRefusal> {
-        change_connector(&self.control, &self.proposals, name, change, by).await
+        change_connector(&self.proposals, name, change, by).await
     }
 }

@@ -67,16 +67,12 @@ impl Inspections {
         tokio::time::timeout(SLOT_TIMEOUT, self.slots.acquire()).await.ok()?.ok()
     }
 
-    /// Sends a query to another node. Returns `None` if that node's version has no queries at all.
+    /// Sends a query to another node.
     ///
     /// # Errors
     /// Fails if the node is unreachable.
-    pub async fn send(
-        &self,
-        node: NodeId,
-        request: InspectRequest,
-    ) -> Result<Option<InspectReplies>, CallError> {
-        Ok(self.peers.inspect(node, request).await?.map(until_error))
+    pub async fn send(&self, node: NodeId, request: InspectRequest) -> Result<InspectReplies, CallError> {
+        self.peers.inspect(node, request).await.map(until_error)
     }
 
     pub(crate) fn accept(&self, request: InspectRequest) -> InspectReplies {

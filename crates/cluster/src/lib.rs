@@ -37,8 +37,8 @@ pub use stream::{StreamCursor, StreamEntry, StreamError};
 
 pub use zwerm_control::{
     AccessError, ChangeAccess, ConnectorRefusal, ControlView, CredentialsError, Lease, LeaseConfig,
-    LeaveError, LevelError, LevelTooLow, NodeContext, Pause, RebuildError, ReplicasError, RouteClient,
-    RoutePermit, Routed, Symptoms, WallClock, ZoneLoss, load as load_formation, log_may_move,
+    LeaveError, LevelError, NodeContext, Pause, RebuildError, ReplicasError, RouteClient, RoutePermit,
+    Routed, Symptoms, WallClock, ZoneLoss, load as load_formation,
 };
 pub use zwerm_lanes::{self as forward, Lanes, ack};
 pub use zwerm_peers::proto::{

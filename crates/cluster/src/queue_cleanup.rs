@@ -6,7 +6,6 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use zwerm_shards::{ShardError, TakeoverResult};
-use zwerm_state_machine::level::{ACCESS, DATED_CLAIMS, PRESENCE};
 use zwerm_state_machine::records::{Claim, Release};
 
 use crate::data::ClusterData;
@@ -86,7 +85,7 @@ impl ClusterData {
 
     /// Deletes the session of a client with its queue, and disconnects the client. Returns `None` if there is neither.
     ///
-    /// This is a connection with a clean start that ends at once, so it works at every feature level and on a full cluster.
+    /// This is a connection with a clean start that ends at once, so it works on a full cluster.
     ///
     /// # Errors
     /// See [`ShardError`].
@@ -109,10 +108,10 @@ impl ClusterData {
             node: self.own.id,
             incarnation: self.own.incarnation(),
             clean_start: true,
-            ignore_owner: self.control.level() >= ACCESS,
+            ignore_owner: true,
             presence: self.presence().map(|presence| presence.encode_to_vec()).unwrap_or_default().into(),
-            silent: self.control.level() >= PRESENCE,
-            arrived_ms: if self.control.level() >= DATED_CLAIMS { self.now_ms() } else { 0 },
+            silent: true,
+            arrived_ms: self.now_ms(),
             ..Claim::default()
         };
         let TakeoverResult { claimed, waited_for_previous, claim_guard } =

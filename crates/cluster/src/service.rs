@@ -267,15 +267,6 @@ impl Peer for Service {
         Ok(Response::new(reply))
     }
 
-    async fn read_index(
-        &self,
-        request: Request<ReadIndexRequest>,
-    ) -> Result<Response<ReadIndexReply>, Status> {
-        self.caller(&request)?;
-        let indices = self.shards.read_index.indices(&request.into_inner().shards).await;
-        Ok(Response::new(ReadIndexReply { indices }))
-    }
-
     type ReadIndicesStream = Replies<RaftReply>;
 
     async fn read_indices(

@@ -12,8 +12,8 @@ use zwerm_control::{
     FeatureGate, GrantTargets, GroupOpener, Groups, HeartbeatTable, Lease, LeaseGrantor, LeaseRenewer,
     LivenessLog, Membership, NodeContext, NodeInfoSource, ProposalRouter, RaftTransport, Rebuild,
     RollbackDetector, RouteClient, RoutePublisher, RouteWatermarks, SymptomMonitor, Symptoms, Volume,
-    await_departure, check, load, persist_level, reconcile_members, rejoin_when_fenced, run_barrier,
-    until_next, yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease,
+    await_departure, check, load, persist_level, reconcile_members, rejoin_when_fenced, until_next,
+    yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease,
 };
 use zwerm_lanes::{InDoubtDeliveries, InDoubtResolver, Inbound, InboundState, LaneBarrier, Lanes};
 use zwerm_peers::{CallerCheck, Dial, Incoming, LocalNode, Peers, serve};
@@ -294,13 +294,12 @@ impl BaseServices {
             Arc::new(LeaseGrantor::new(ctx.clone(), Arc::clone(membership), led, reported, config.lease));
         let (routes, route_queue) = RouteClient::new(Arc::clone(&ctx.own));
         let publisher = RoutePublisher::new(ctx.clone(), Arc::clone(proposals), config.lease.interval);
-        tasks.spawn_essential("route publisher", publisher.run(route_queue));
-        let (barrier, mut waiting) = Barrier::new(Arc::clone(&ctx.control));
-        let proposal_queues = Arc::clone(proposals);
-        tasks.spawn_essential(
-            "route barrier",
-            async move { run_barrier(&proposal_queues, &mut waiting).await },
-        );
+        let control = Arc::clone(&ctx.control);
+        tasks.spawn_essential("route publisher", async move {
+            control.upgraded().await;
+            publisher.run(route_queue).await
+        });
+        let barrier = Barrier::new(Arc::clone(&ctx.control));
         let lease = Arc::default();
         let symptoms = Arc::new(Symptoms::new(groups.host.clone(), config.lease));
         let monitor =
@@ -633,11 +632,13 @@ impl BaseServices {
         );
         let member = Arc::clone(membership);
         let bootstrap = Arc::clone(&control_plane.bootstrap);
+        let control = Arc::clone(&ctx.control);
         tasks.spawn_essential("replica reconciler", async move {
             let formation = member.formed().await;
             batches.start(formation.shards);
             bootstrap.greeted().await;
             group_opener.open_control(formation, replica).await;
+            control.upgraded().await;
             reconciler.run().await;
         });
     }
@@ -653,7 +654,6 @@ impl BaseServices {
         let peers = self.peers.clone();
         let before = move |control: &Control, _| {
             control.nodes().for_each(|node| peers.learn(node.id, node.incarnation, &node.cluster_addr));
-            peers.set_level(control.level());
             lanes.reconcile(control);
         };
         let own = Arc::clone(&self.ctx.own);

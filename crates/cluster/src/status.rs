@@ -15,7 +15,7 @@ use zwerm_control::{
 };
 use zwerm_raft::{Fault, GroupStatus, NodeId};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{Level, Levels};
+use zwerm_state_machine::level::{Level, Levels, OLDEST};
 use zwerm_state_machine::records::{Instability, Node, Placement, Suspension};
 
 use crate::cluster::ClusterParts;
@@ -115,6 +115,15 @@ impl ClusterStatus {
             reasons.push(reason.clone());
             return reasons;
         }
+        if self.level < OLDEST && !self.blocked_by.is_empty() {
+            reasons.push(format!(
+                "the cluster must raise its feature level from {} to {OLDEST} before it serves clients, and waits for {}; \
+                 start all members with this version of zwerm, and remove lost ones with `zwerm ctl node remove`",
+                self.level,
+                self.blocked_by.join(", ")
+            ));
+            return reasons;
+        }
         if self.nodes.iter().all(|node| node.id != self.id) {
             reasons.push("this node has not received the cluster membership yet".to_owned());
         }
@@ -177,6 +186,12 @@ impl ClusterParts {
             views.iter().filter(|(shard, _)| led(shard)).map(|(_, view)| view.state()).collect();
         let counters = self.lanes.counters();
         let levels = self.feature_gate.levels();
+        // A node that waits for outdated members has not opened the control group.
+        let blocked_by = if control.is_bootstrapped() {
+            blocking_nodes(&control, levels.newest)
+        } else {
+            self.bootstrap.outdated_members()
+        };
         let moving: Vec<_> =
             control.placement().iter().filter(|placement| !placement.next.is_empty()).collect();
         let is_incoming = |placement: &&&Placement| !placement.voters.contains(&self.own.id);
@@ -198,9 +213,9 @@ impl ClusterParts {
             groups: self.groups.statuses(),
             shards: control.shards(),
             replicas: if control.is_bootstrapped() { control.replicas() } else { 0 },
-            level: if control.is_bootstrapped() { control.level() } else { 0 },
+            level: self.membership.level(),
             levels,
-            blocked_by: blocking_nodes(&control, levels.newest),
+            blocked_by,
             cluster_mismatch: self.bootstrap.cluster_mismatch(),
             quorum_health: quorum_health(&control),
             zones: zone_losses(&control, &Vec::from_iter(voters)),

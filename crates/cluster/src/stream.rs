@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout};
 use zwerm_lanes::ack::Notifier;
 use zwerm_sabotage::inject_bug;
 use zwerm_shards::{Fence, QueueReader, QueuedMessage, ShardError};
-use zwerm_state_machine::level::{ORDERED_STREAMS, STREAMS};
 use zwerm_state_machine::limits::MAX_TRIMMED;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::shard_command::Command;
@@ -105,7 +104,7 @@ impl ClusterData {
     /// Lists a queue with its details, linearizably. A node with a replica of the shard writes nothing to the log.
     ///
     /// # Errors
-    /// See [`ShardError`]. The cluster must be at the level [`STREAMS`].
+    /// See [`ShardError`].
     pub async fn describe_queue(&self, client_id: &str, after: u64) -> Result<QueueListing, ShardError> {
         let list = ListQueued { client_id: client_id.to_owned(), after, with_details: true };
         let shard = self.shard_of(client_id).ok_or(ShardError::Unavailable)?;
@@ -122,7 +121,7 @@ impl ClusterData {
 
     async fn request_for_stream(&self, client_id: &str, command: Command) -> Result<Reply, ShardError> {
         let shard = self.shard_of(client_id).and_then(|shard| self.shards.client(shard));
-        let shard = shard.filter(|_| self.control.level() >= STREAMS).ok_or(ShardError::Unavailable)?;
+        let shard = shard.ok_or(ShardError::Unavailable)?;
         timeout(SHARD_TIMEOUT, shard.request(command)).await.unwrap_or(Err(ShardError::Unavailable))
     }
 
@@ -400,7 +399,7 @@ impl StreamCursor {
 
     /// Moves past the oldest messages as long as each was stored before a time. It also stops at the deadline.
     ///
-    /// Unlike [`seek`](Self::seek), it does not rely on the order of the times, which a stream from before feature level 7 may lack.
+    /// Unlike [`seek`](Self::seek), it does not rely on the order of the times, which the oldest messages of an upgraded stream may lack.
     ///
     /// # Errors
     /// See [`StreamError`].
@@ -465,7 +464,6 @@ impl StreamCursor {
     /// # Errors
     /// See [`StreamError`].
     pub async fn trim(&mut self, before_ms: u64) -> Result<u64, StreamError> {
-        let before_ms = if self.cluster.control.level() >= ORDERED_STREAMS { before_ms } else { 0 };
         let trim = TrimStream {
             client_id: self.client_id.clone(),
             session: self.session,

@@ -111,8 +111,9 @@ impl Supervisor {
 
     fn reconcile(&mut self, control: &Control, checks: &Checks) {
         let cluster = self.cluster.clone();
-        let is_candidate =
-            cluster.control.is_up(cluster.own.id, cluster.own.incarnation()) && !cluster.own.is_draining();
+        let is_candidate = cluster.control.is_upgraded()
+            && cluster.control.is_up(cluster.own.id, cluster.own.incarnation())
+            && !cluster.own.is_draining();
         let mut before = std::mem::take(&mut self.running);
         let seen = std::mem::take(&mut self.first_seen);
         for record in control.connectors().iter().filter(|_| is_candidate) {

@@ -9,15 +9,12 @@ use thiserror::Error;
 use tokio::time::timeout;
 use zwerm_access::{Change, ChangeError, Origin};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{ACCESS, ROLE_SETTINGS};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{ControlReply, Refusal, SetAccess};
 
-use crate::cluster_settings::wait_for_level;
 use crate::context::NodeContext;
 use crate::groups::control_request;
-use crate::levels::LevelTooLow;
 use crate::proposal_router::ProposalRouter;
 
 /// The maximum size of one command, in bytes. It passes through every node's Raft log and delays all later commands.
@@ -58,12 +55,6 @@ pub enum AccessError {
         /// The encoded size of the command.
         bytes: usize,
     },
-    /// A node does not support the required feature level yet.
-    #[error("cannot change the access policy yet: {0}")]
-    Level(#[from] LevelTooLow),
-    /// The same, for a change that sets limits or a mount point.
-    #[error("cannot give a role limits or a mount point yet: {0}")]
-    RoleSettings(LevelTooLow),
     /// The control group did not respond, so the outcome is unknown.
     #[error(
         "the control group is not responding, so the outcome of the change is unknown; make sure that a majority of \
@@ -86,16 +77,12 @@ pub async fn change_access(
 ) -> Result<u64, AccessError> {
     let ChangeAccess { changes, base, origin, by } = change;
     let control = &ctx.control;
-    wait_for_level(control, ACCESS).await?;
     // Validate locally to get a detailed error, because the state machine returns only a reason code.
     let old = control.access().policy.without_expired_bans(ctx.now_ms());
     old.with(changes.iter().cloned(), origin)?;
     let set = Control::set_access_command(&changes, origin, base, rand::random());
     let set = SetAccess { by: by.clone(), ..set };
     let bytes = set.encoded_len();
-    let level = set.required_level();
-    let too_low = if level >= ROLE_SETTINGS { AccessError::RoleSettings } else { AccessError::Level };
-    wait_for_level(control, level).await.map_err(too_low)?;
     if bytes > MAX_COMMAND_BYTES {
         return Err(AccessError::TooLarge { bytes });
     }
@@ -112,7 +99,6 @@ pub async fn change_access(
         }
         Some(Reply::Ignored(ignored)) => Err(match ignored.reason() {
             Refusal::StaleVersion => AccessError::Outdated,
-            Refusal::Level => LevelTooLow::now(&control.state(), level).into(),
             // The changes were valid a moment ago, so the policy must have changed since.
             Refusal::Invalid => AccessError::Outdated,
             _ => AccessError::Unavailable,

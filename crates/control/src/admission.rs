@@ -92,8 +92,7 @@ impl Admission {
             } else if !self.is_control_healthy_without(&node.name, predecessor) {
                 return later(NO_MAJORITY);
             }
-            let join =
-                Join { node: Some(to_node_record(&node, self.ctx.control.level())), rebuild, predecessor };
+            let join = Join { node: Some(to_node_record(&node)), rebuild, predecessor };
             return self.admit(&node, join, formation).await;
         }
         if forwarded {

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use zwerm_peers::Peers;
 use zwerm_peers::proto::{BootstrapInfo, NodeInfo};
 use zwerm_raft::NodeId;
+use zwerm_state_machine::level::OLDEST;
 
 use crate::context::NodeContext;
 use crate::joining::request_join;
@@ -127,10 +128,34 @@ impl Bootstrap {
         }
     }
 
-    /// Waits until the peers have had a chance to report that this node was rolled back. This must precede its first
-    /// vote.
+    /// Waits until the peers have had a chance to report that this node was rolled back, and until no outdated member
+    /// runs. This must precede its first vote.
     pub async fn greeted(&self) {
         tokio::time::timeout(FIRST_GREETING_TIMEOUT, self.greeted.cancelled()).await.unwrap_or_default();
+        let mut reported = Vec::new();
+        loop {
+            let nodes = self.outdated_members();
+            if nodes.is_empty() {
+                return;
+            }
+            if nodes != reported {
+                tracing::warn!(
+                    ?nodes,
+                    "waiting for members that do not support feature level {OLDEST}; upgrade or stop them"
+                );
+                reported = nodes;
+            }
+            tokio::time::sleep(DISCOVERY_INTERVAL).await;
+        }
+    }
+
+    /// Returns the names of the running members that keep the cluster below the oldest level at which this node serves.
+    #[must_use]
+    pub fn outdated_members(&self) -> Vec<String> {
+        if self.membership.level() >= OLDEST {
+            return Vec::new();
+        }
+        self.discovered_members().into_iter().filter(levels::is_outdated).map(|node| node.name).collect()
     }
 
     /// Returns a token that is cancelled when this node is no longer a member of its cluster.
@@ -224,6 +249,12 @@ impl Bootstrap {
                 one.name, one.cluster_id, other.name, other.cluster_id
             );
         }
+        if let Some(node) = members.iter().find(|node| levels::is_outdated(node)) {
+            return format!(
+                "cannot join cluster {}: node {} does not support feature level {OLDEST}; upgrade it first",
+                node.cluster_id, node.name
+            );
+        }
         if let Some(member) = members.get(round.checked_rem(members.len()).unwrap_or_default()) {
             return self.join(member).await;
         }
@@ -253,7 +284,7 @@ impl Bootstrap {
         }
         let shards = self.config.shards;
         let replicas = self.config.replicas;
-        let level = match levels::initial_level(&fresh, replicas) {
+        let level = match levels::initial_level(&fresh) {
             Ok(level) => level,
             Err(reason) => return reason,
         };

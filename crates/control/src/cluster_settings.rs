@@ -6,23 +6,18 @@
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::time::timeout;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{Level, REPLICA_CHOICES, REPLICAS, level_from_wire};
+use zwerm_state_machine::level::{Level, REPLICA_CHOICES, level_from_wire};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{RaiseLevel, Refusal, SetReplicas};
 
-use crate::levels::LevelTooLow;
 use crate::membership::Membership;
 use crate::proposal_router::ProposalRouter;
 use crate::view::ControlView;
 
 /// The delay before retrying to persist the feature level.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a request waits for a feature level that all members support. A leader raises it as soon as it takes
-/// office.
-const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the command that raises the feature level, if all members support a higher one. `newest` is the newest level
 /// that this node, the control leader, supports.
@@ -34,22 +29,6 @@ pub(crate) fn next_level(control: &Control, newest: Level) -> Option<RaiseLevel>
         "all nodes support a higher feature level; raising it"
     );
     Some(raise)
-}
-
-/// Waits for a feature level that all members support but that is not active yet, as right after a restore or an
-/// upgrade.
-///
-/// # Errors
-/// Fails if a member does not support the level, or if no leader raises it in time.
-pub(crate) async fn wait_for_level(control: &ControlView, needed: Level) -> Result<(), LevelTooLow> {
-    let mut topology = control.watch_topology();
-    let is_settled = |_: &u64| {
-        let low = LevelTooLow::check(&control.state(), needed).err();
-        low.is_none_or(|low| !low.blocked_by.is_empty())
-    };
-    // However the wait ends, the current state determines the result.
-    drop(timeout(LEVEL_RAISE_TIMEOUT, topology.wait_for(is_settled)).await);
-    LevelTooLow::check(&control.state(), needed)
 }
 
 /// Persists the feature level whenever it rises, until shutdown, so that a binary that does not support it fails at
@@ -82,9 +61,6 @@ pub enum ReplicasError {
     /// The number is not a valid replication factor.
     #[error("invalid replica count {0}: must be 1, 3, 5 or 7 (an even count adds no fault tolerance)")]
     InvalidCount(u32),
-    /// A node does not support the required feature level yet.
-    #[error("cannot change the replication factor yet: {0}")]
-    Level(#[from] LevelTooLow),
     /// The control group does not respond: this node is partitioned, or a majority is down.
     #[error(
         "the control group is not responding; a majority of its voters must be up and reachable from this node"
@@ -98,19 +74,13 @@ pub enum ReplicasError {
 ///
 /// # Errors
 /// See [`ReplicasError`].
-pub async fn set_replicas(
-    control: &ControlView,
-    proposals: &ProposalRouter,
-    replicas: u32,
-) -> Result<(), ReplicasError> {
+pub async fn set_replicas(proposals: &ProposalRouter, replicas: u32) -> Result<(), ReplicasError> {
     if !REPLICA_CHOICES.contains(&replicas) {
         return Err(ReplicasError::InvalidCount(replicas));
     }
-    wait_for_level(control, REPLICAS).await?;
     match proposals.propose_control(Command::SetReplicas(SetReplicas { replicas })).await {
         Some(Reply::Applied(_)) => Ok(()),
         Some(Reply::Ignored(ignored)) => Err(match ignored.reason() {
-            Refusal::Level => LevelTooLow::now(&control.state(), REPLICAS).into(),
             Refusal::Invalid => ReplicasError::InvalidCount(replicas),
             _ => ReplicasError::Unavailable,
         }),

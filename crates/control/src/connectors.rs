@@ -2,24 +2,17 @@
 
 use prost::Message as _;
 use thiserror::Error;
-use zwerm_state_machine::level::CONNECTORS;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{ControlReply, Refusal, SetConnector};
 
-use crate::cluster_settings::wait_for_level;
 use crate::groups::control_request;
-use crate::levels::LevelTooLow;
 use crate::proposal_router::ProposalRouter;
-use crate::view::ControlView;
 
 /// Why a change to a connector was not applied.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ConnectorRefusal {
-    /// A node does not support the required feature level yet.
-    #[error(transparent)]
-    Level(#[from] LevelTooLow),
     /// The state machine rejected it.
     #[error("the control group rejected the change ({0:?})")]
     Refused(Refusal),
@@ -34,22 +27,17 @@ pub enum ConnectorRefusal {
 /// # Cancel safety
 /// Dropping the future leaves the outcome unknown.
 pub async fn change_connector(
-    control: &ControlView,
     proposals: &ProposalRouter,
     name: &str,
     change: Change,
     by: &str,
 ) -> Result<(), ConnectorRefusal> {
-    wait_for_level(control, CONNECTORS).await?;
     let set =
         SetConnector { name: name.to_owned(), change: Some(change), id: rand::random(), by: by.to_owned() };
     // Boxed so that callers' futures do not nest the whole proposal future.
     let reply = Box::pin(proposals.propose(control_request(Command::SetConnector(set), true))).await;
     match ControlReply::decode(reply).ok().and_then(|reply| reply.reply) {
         Some(Reply::Applied(_)) => Ok(()),
-        Some(Reply::Ignored(ignored)) if ignored.reason() == Refusal::Level => {
-            Err(LevelTooLow::now(&control.state(), CONNECTORS).into())
-        }
         Some(Reply::Ignored(ignored)) => Err(ConnectorRefusal::Refused(ignored.reason())),
         None => Err(ConnectorRefusal::Refused(Refusal::Unspecified)),
     }

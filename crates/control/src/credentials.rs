@@ -7,18 +7,14 @@ use std::time::Duration;
 use prost::Message as _;
 use thiserror::Error;
 use tokio::time::timeout;
-use zwerm_state_machine::level::API_TOKENS;
 use zwerm_state_machine::limits::MAX_API_TOKENS;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::set_credentials::Change;
 use zwerm_state_machine::records::{ControlReply, Refusal, SetCredentials};
 
-use crate::cluster_settings::wait_for_level;
 use crate::groups::control_request;
-use crate::levels::LevelTooLow;
 use crate::proposal_router::ProposalRouter;
-use crate::view::ControlView;
 
 /// The timeout for a change to a token. An election may have to end, and an unresponsive node be declared down.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -43,9 +39,6 @@ pub enum CredentialsError {
     /// A name, hash or role is invalid.
     #[error("the control group rejected the name, hash or role of the credential as invalid")]
     Invalid,
-    /// A node does not support the required feature level yet.
-    #[error("cannot store API tokens or dashboard sessions yet: {0}")]
-    Level(#[from] LevelTooLow),
     /// The control group did not respond, so the outcome is unknown.
     #[error(
         "the control group is not responding, so the outcome of the change is unknown; make sure that a majority of \
@@ -63,7 +56,6 @@ pub enum CredentialsError {
 /// # Cancel safety
 /// Dropping the future leaves the outcome unknown.
 pub async fn change_credentials(
-    control: &ControlView,
     proposals: &ProposalRouter,
     change: Change,
     by: String,
@@ -74,16 +66,11 @@ pub async fn change_credentials(
     };
     let set = SetCredentials { change: Some(change), id: rand::random(), by };
     // Boxed so that callers' futures do not nest the whole proposal future.
-    let proposed = timeout(time_limit, Box::pin(propose(control, proposals, set))).await;
+    let proposed = timeout(time_limit, Box::pin(propose(proposals, set))).await;
     proposed.unwrap_or(Err(CredentialsError::Unavailable))
 }
 
-async fn propose(
-    control: &ControlView,
-    proposals: &ProposalRouter,
-    set: SetCredentials,
-) -> Result<(), CredentialsError> {
-    wait_for_level(control, API_TOKENS).await?;
+async fn propose(proposals: &ProposalRouter, set: SetCredentials) -> Result<(), CredentialsError> {
     let reply = proposals.propose(control_request(Command::SetCredentials(set), true)).await;
     match ControlReply::decode(reply).ok().and_then(|reply| reply.reply) {
         Some(Reply::Applied(_)) => Ok(()),
@@ -92,7 +79,6 @@ async fn propose(
             Refusal::UnknownToken => CredentialsError::UnknownToken,
             Refusal::Limit => CredentialsError::TooManyTokens,
             Refusal::Invalid => CredentialsError::Invalid,
-            Refusal::Level => LevelTooLow::now(&control.state(), API_TOKENS).into(),
             _ => CredentialsError::Unavailable,
         }),
         None => Err(CredentialsError::Unavailable),

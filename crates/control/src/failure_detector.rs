@@ -8,8 +8,7 @@
 //! | Link | It or a peer reports that the other has not answered for that long, although both send heartbeats. |
 //!
 //! A node with a symptom is suspended, and resumed once it has none. It is declared down when it has been suspended for
-//! the failure timeout, or at once if it is silent and all other nodes find that its address refuses connections. Below
-//! feature level 5, silence is the only symptom and leads straight to being declared down.
+//! the failure timeout, or at once if it is silent and all other nodes find that its address refuses connections.
 //!
 //! If most nodes are silent although they answer the leader's Raft calls, the fault is the leader's own: it can open
 //! connections but accepts none, as behind a stateful firewall. It then hands over instead of suspending them all. That is
@@ -29,7 +28,7 @@ use zwerm_peers::proto::NodeCondition;
 use zwerm_raft::NodeId;
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::SUSPENSION;
+use zwerm_state_machine::level::OLDEST;
 use zwerm_state_machine::records::{Node, Resume, Suspend, Symptom};
 
 use crate::lease::LeaseConfig;
@@ -270,7 +269,7 @@ impl<'a> Survey<'a> {
         let mut decisions: Vec<Decision> =
             self.up.values().filter_map(|(node, seen)| self.decide_for(node, seen)).collect();
         // One at a time, because suspending a node may remove the symptoms of others.
-        if decisions.is_empty() && self.control.level() >= SUSPENSION {
+        if decisions.is_empty() {
             let link = || self.end_of_broken_link().or_else(|| self.obstacle_of_two());
             decisions.extend(self.stalled_node().or_else(link));
         }
@@ -282,7 +281,8 @@ impl<'a> Survey<'a> {
         let Node { id, incarnation, .. } = *node;
         let down = Decision::Down { id, incarnation };
         let is_silent = self.is_silent(id, seen);
-        if is_silent && (self.control.level() < SUSPENSION || self.has_crashed(id)) {
+        // A cluster that has yet to raise its level suspends no node, and waits for a lost one to be removed.
+        if is_silent && (self.control.level() < OLDEST || self.has_crashed(id)) {
             return Some(down);
         }
         let Some((_, since)) = seen.suspended else {

@@ -17,7 +17,7 @@ use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{Group, GroupId, GroupStatus, Host, NodeId, Pace, ProposeError, Proposed};
 use zwerm_state_machine::is_hosted_by;
-use zwerm_state_machine::level::{Level, level_to_wire};
+use zwerm_state_machine::level::{Level, OLDEST};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{ControlCommand, ControlReply, Ignored, Refusal, ShardBatch};
@@ -310,7 +310,8 @@ impl Groups {
                 let reply = Reply::Ignored(Ignored { reason: Refusal::Level.into() });
                 return Ok(Err(ControlReply { reply: Some(reply) }.encode_to_vec().into()));
             }
-            let command = ControlCommand { at_ms: self.ctx.now_ms(), level: level_to_wire(needs), ..command };
+            // Whatever its kind, the command may have fields that a version below the oldest level would drop.
+            let command = ControlCommand { at_ms: self.ctx.now_ms(), level: needs.max(OLDEST), ..command };
             let kind = match command.command {
                 Some(Command::Suspend(_) | Command::Resume(_) | Command::NodeDown(_)) => Stamped::Urgent,
                 _ if command.is_route_change() => Stamped::RouteChange,
@@ -326,13 +327,13 @@ impl Groups {
     /// Stamps a decoded batch, replacing any earlier stamp.
     pub(crate) fn stamp_batch(&self, batch: &mut ShardBatch) -> Result<(), ProposalError> {
         let known = self.ctx.control.level();
-        batch.set_time(self.ctx.now_ms(), known);
+        batch.set_time(self.ctx.now_ms());
         let needs = batch.required_level().ok_or_else(unknown_command)?;
         if needs > known {
             // The proposer has already seen the cluster reach that feature level, and this node soon will.
             return Err(ProposalError(format!("this node has not applied feature level {needs} yet")));
         }
-        batch.level = level_to_wire(needs);
+        batch.level = needs;
         Ok(())
     }
 }
@@ -387,7 +388,7 @@ mod tests {
         groups.propose_control(Command::Bootstrap(form)).await;
     }
 
-    async fn propose_level_2_command(groups: &Groups) -> Outcome {
+    async fn propose_above_level_1(groups: &Groups) -> Outcome {
         let request = control_request(Command::SetReplicas(SetReplicas { replicas: 1 }), false);
         groups.propose(request).await.unwrap().outcome()
     }
@@ -395,7 +396,7 @@ mod tests {
     #[tokio::test]
     async fn follower_does_not_reject_commands_by_feature_level() {
         let groups = opened(Box::new(|_, _| ())).await;
-        assert_eq!(propose_level_2_command(&groups).await, Outcome::NotLeader);
+        assert_eq!(propose_above_level_1(&groups).await, Outcome::NotLeader);
         groups.host.shutdown().await;
     }
 
@@ -411,14 +412,13 @@ mod tests {
         };
         let groups = opened(Box::new(hold_back)).await;
         form_at_level_1(&groups).await;
-        assert_eq!(propose_level_2_command(&groups).await, Outcome::Refused);
+        assert_eq!(propose_above_level_1(&groups).await, Outcome::Refused);
 
         let raise = groups.ctx.control.state().next_level(NEWEST).unwrap();
         let mut rise = pin!(groups.propose_control(Command::RaiseLevel(raise)));
         assert!(futures::poll!(&mut rise).is_pending());
         meeting.wait();
-        let (outcome, _, ()) =
-            futures::join!(propose_level_2_command(&groups), async { meeting.wait() }, rise);
+        let (outcome, _, ()) = futures::join!(propose_above_level_1(&groups), async { meeting.wait() }, rise);
         assert_eq!(outcome, Outcome::Committed);
         groups.host.shutdown().await;
     }

@@ -14,7 +14,6 @@ use tokio_stream::{Stream, StreamExt};
 use zwerm_peers::proto::{Grant, Heartbeat};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
-use zwerm_state_machine::level::{ROUTE_ROUNDS, SUSPENSION};
 use zwerm_state_machine::records::MemoryState;
 
 use crate::barrier::Barrier;
@@ -130,8 +129,8 @@ impl LeaseRenewer {
                     let Some(grant) = grant.transpose()? else { return Ok(()) };
                     self.targets.watermarks.record_applied(grant.min_applied_index);
                     self.targets.barrier.record_applied(grant.min_applied_index);
-                    // An announcement answers no heartbeat.
-                    if grant.sequence != 0 {
+                    // An announcement answers no heartbeat. Without a lease, a node with older data serves nobody.
+                    if grant.sequence != 0 && self.ctx.control.is_upgraded() {
                         schedule.is_granted = true;
                         sent.apply_grant(&grant, &self.targets.lease, &self.ctx.clock);
                     }
@@ -163,9 +162,7 @@ impl PendingHeartbeats {
     fn apply_grant(&mut self, grant: &Grant, lease: &Lease, clock: &Clock) {
         while let Some((sequence, incarnation, at)) = self.0.pop_front() {
             if sequence == grant.sequence {
-                if grant.now_ms != 0 {
-                    clock.sync_with_leader(grant.now_ms, at.elapsed());
-                }
+                clock.sync_with_leader(grant.now_ms, at.elapsed());
                 return lease.extend(incarnation, at + Duration::from_millis(u64::from(grant.ttl_ms)));
             }
         }
@@ -242,20 +239,17 @@ impl<'a> HeartbeatSchedule<'a> {
         }
         self.sequence += 1;
         self.renewed_at = Instant::now();
-        let LeaseRenewer { ctx, node_info, symptoms, targets, .. } = self.renewer;
-        let condition = symptoms
-            .condition(targets.lease.suspension_version())
-            .filter(|_| ctx.control.level() >= SUSPENSION);
+        let LeaseRenewer { node_info, symptoms, targets, .. } = self.renewer;
+        let condition = symptoms.condition(targets.lease.suspension_version());
         Heartbeat { node: Some(node_info.node_info()), sequence: self.sequence, applied, awaited, condition }
     }
 
     /// Returns whether a report is enough, because the lease was renewed a moment ago.
     fn may_report(&self) -> bool {
-        let LeaseRenewer { ctx, grantor, targets, .. } = self.renewer;
+        let LeaseRenewer { grantor, targets, .. } = self.renewer;
         self.is_granted
             && self.renewed_at.elapsed() < grantor.interval() / BUSY_RENEWALS
             && targets.lease.is_valid()
-            && ctx.control.level() >= ROUTE_ROUNDS
     }
 }
 
@@ -264,6 +258,7 @@ mod tests {
     use zwerm_peers::LocalNode;
     use zwerm_peers::proto::NodeInfo;
     use zwerm_state_machine::Control;
+    use zwerm_state_machine::level::NEWEST;
     use zwerm_state_machine::records::{
         Bootstrap, ControlCommand, DeferKick, DeferredKick, Node, NodeDown, NodeUp, Resume, Suspend,
         control_command::Command,
@@ -283,7 +278,7 @@ mod tests {
     }
 
     fn grant(sequence: u64) -> Grant {
-        Grant { sequence, ttl_ms: u32::try_from(TTL.as_millis()).unwrap(), ..Grant::default() }
+        Grant { sequence, ttl_ms: u32::try_from(TTL.as_millis()).unwrap(), now_ms: 1, ..Grant::default() }
     }
 
     #[tokio::test(start_paused = true)]
@@ -307,13 +302,8 @@ mod tests {
     /// Returns a control state that contains node 1 in incarnation 1, and that node's identity.
     fn one_node() -> (Control, LocalNode) {
         let own = LocalNode::new(1, "n1".to_owned(), 1);
-        let node = Node {
-            id: 1,
-            incarnation: own.incarnation(),
-            up: true,
-            newest_level: SUSPENSION,
-            ..Node::default()
-        };
+        let node =
+            Node { id: 1, incarnation: own.incarnation(), up: true, newest_level: NEWEST, ..Node::default() };
         let placement =
             vec![zwerm_state_machine::records::Placement { shard: 0, voters: vec![1], ..Default::default() }];
         let form = Bootstrap {
@@ -321,7 +311,7 @@ mod tests {
             nodes: vec![node],
             shards: 1,
             placement,
-            level: SUSPENSION,
+            level: NEWEST,
             ..Bootstrap::default()
         };
         let mut control = Control::new();
@@ -353,8 +343,7 @@ mod tests {
         lease.follow(&control, &own, |_| ());
         assert!(!lease.is_valid() && lease.routing().is_none(), "a grant in flight has no effect");
 
-        let node =
-            Node { id: 1, incarnation: own.incarnation(), newest_level: SUSPENSION, ..Node::default() };
+        let node = Node { id: 1, incarnation: own.incarnation(), newest_level: NEWEST, ..Node::default() };
         apply(&mut control, Command::NodeUp(NodeUp { node: Some(node) }));
         lease.follow(&control, &own, |_| ());
         assert!(!lease.is_valid(), "routing resumes, but no lease was granted yet");

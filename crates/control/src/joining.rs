@@ -20,11 +20,7 @@ pub(crate) async fn request_join(
     member: &NodeInfo,
 ) -> Result<BootstrapInfo, String> {
     let cluster = &member.cluster_id;
-    if member.level > 0
-        && let Err(error) = levels::check(levels, member.level)
-    {
-        return Err(format!("cannot join cluster {cluster}: {error}"));
-    }
+    levels::check(levels, member.level).map_err(|error| format!("cannot join cluster {cluster}: {error}"))?;
     let request = JoinRequest { node: Some(own), version: PROTOCOL_VERSION, ..JoinRequest::default() };
     let reply = peers.join(member.id, request).await;
     let reply =

@@ -83,7 +83,7 @@ pub async fn yield_while_full(ctx: &NodeContext, groups: &Groups) {
     while full.wait_for(|full| *full).await.is_ok() {
         tokio::time::sleep(FULL_TRANSFER_DELAY).await;
         let control = ctx.control.state();
-        // Below feature level 4, no node is marked as full, and full nodes would pass leadership around forever.
+        // Until the cluster has recorded that this node is full, other full nodes would pass the leadership back.
         if !control.node(ctx.own.id).is_some_and(|node| node.full) {
             continue;
         }

@@ -18,9 +18,7 @@ use zwerm_peers::proto::{Grant, Heartbeat};
 use zwerm_peers::start_count;
 use zwerm_raft::{Group, NodeId, Role};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{
-    CLUSTER_TIME, SUSPENSION, level_from_wire, level_to_wire, replicas_from_wire, replicas_to_wire,
-};
+use zwerm_state_machine::level::{level_from_wire, replicas_from_wire, replicas_to_wire};
 use zwerm_state_machine::records::{Bootstrap, Node, NodeDown, NodeUp, Symptom, control_command::Command};
 
 use crate::context::NodeContext;
@@ -212,7 +210,7 @@ impl LeaseGrantor {
     async fn propose_bootstrap(&self) {
         let Some(formation) = self.membership.formation() else { return };
         // Members start as up, because down would retire these incarnations permanently.
-        let record = |member| Node { up: true, ..to_node_record(member, formation.level) };
+        let record = |member| Node { up: true, ..to_node_record(member) };
         let nodes: Vec<Node> = formation.members.iter().map(record).collect();
         let replicas = replicas_from_wire(formation.replicas);
         let form = Bootstrap {
@@ -220,9 +218,8 @@ impl LeaseGrantor {
             shards: formation.shards,
             placement: place_in_zones(&Zones::of(&nodes), formation.shards, replicas, &[]),
             nodes,
-            // Defaults are left unset, because some initial members may predate feature levels.
             replicas: replicas_to_wire(replicas),
-            level: level_to_wire(formation.level),
+            level: formation.level,
         };
         self.groups.propose_control(Command::Bootstrap(form)).await;
     }
@@ -263,7 +260,7 @@ impl LeaseGrantor {
             return None;
         }
         self.detector.lock().record(id, incarnation, beat.applied, Some(beat.condition.unwrap_or_default()));
-        let fresh = Node { up: true, leaving: known.leaving, ..to_node_record(&info, control.level()) };
+        let fresh = Node { up: true, leaving: known.leaving, ..to_node_record(&info) };
         let is_current = Node { since_ms: 0, ..known.clone() } == fresh;
         if !is_current && !is_retired {
             // An incarnation that was declared down stays down. The node will rejoin as a new one.
@@ -275,10 +272,7 @@ impl LeaseGrantor {
             }
             // A process that was declared down would otherwise rejoin at once with the same fault.
             let is_rejoining = !known.up && start_count(known.incarnation) == start_count(incarnation);
-            if is_rejoining
-                && control.level() >= SUSPENSION
-                && !self.detector.lock().has_recovered(id, incarnation)
-            {
+            if is_rejoining && !self.detector.lock().has_recovered(id, incarnation) {
                 return None;
             }
             self.groups.propose_control(Command::NodeUp(NodeUp { node: Some(fresh) })).await;
@@ -286,7 +280,6 @@ impl LeaseGrantor {
         let min_applied_index = self.record(id, incarnation, beat.applied)?;
         let ttl = self.heartbeats.grantable_ttl(group.confirmed(), self.lease.ttl)?;
         let ttl_ms = u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX);
-        let now_ms = if control.level() >= CLUSTER_TIME { self.ctx.now_ms() } else { 0 };
-        Some(Grant { sequence: beat.sequence, ttl_ms, min_applied_index, now_ms })
+        Some(Grant { sequence: beat.sequence, ttl_ms, min_applied_index, now_ms: self.ctx.now_ms() })
     }
 }

@@ -1,6 +1,6 @@
 //! The leader's end of one node's lease stream.
 //!
-//! A heartbeat is answered with a grant. From feature level 4, the stream also carries the route barrier (P4) in smaller
+//! A heartbeat is answered with a grant. The stream also carries the route barrier (P4) in smaller
 //! messages. A *report* is a heartbeat without node metadata, which only says what the node has applied, and is not
 //! answered. An *announcement* is a grant without a lease, which only says what all nodes have applied. It is sent only
 //! to a node that waits for that. Start at [`serve_lease_stream`].

@@ -5,12 +5,15 @@
 //! calls, and finally [`FeatureGate`], which prevents it from applying a command that it does not support.
 //! `cluster_settings.rs` raises the level. Start at [`FeatureGate`].
 //!
+//! # Older data
+//!
+//! A cluster whose stored level is below [`OLDEST`] only raises it. Until then, a node accepts no lease, opens no shard,
+//! and proposes only what changes the members ([`ControlView::upgraded`](crate::ControlView::upgraded)). It stays out of the
+//! control group for as long as an older node runs (`bootstrap.rs`), because it would be a voter, or even the leader, of a
+//! cluster that serves clients without it.
+//!
 //! # An older binary must never diverge from the others
 //!
-//! * Until all nodes support level 2, the control group may contain binaries that drop level 2 fields and write
-//!   snapshots without them. No decision depends on such a field while the level is 1: the command that raises the
-//!   level carries its own evidence, and is validated by IDs and incarnations alone. A node that still has the named
-//!   incarnation cannot have been restarted with another binary.
 //! * The leader stamps every log entry with the level that it requires. A replica that meets an entry above its own
 //!   level, even a known command with only a new field, stops before applying it, and its node exits. The right binary
 //!   fixes a stopped node, but nothing fixes diverged state.
@@ -22,9 +25,7 @@ use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 use zwerm_peers::proto::NodeInfo;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{
-    DEFAULT_REPLICAS, Level, Levels, NEWEST, REPLICAS, level_from_wire, replicas_from_wire,
-};
+use zwerm_state_machine::level::{Level, Levels, NEWEST, OLDEST, level_from_wire};
 
 /// Why this binary cannot take part in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -41,17 +42,6 @@ pub enum LevelError {
         /// The newest level that this node supports.
         newest: Level,
     },
-    /// The cluster's feature level is older than this binary still supports.
-    #[error(
-        "the cluster is at feature level {cluster}, but this version of zwerm requires at least {oldest}: first run \
-         an intermediate version on all nodes, until `zwerm status` shows a higher feature level"
-    )]
-    TooNew {
-        /// The cluster's feature level.
-        cluster: Level,
-        /// The oldest level that this node supports.
-        oldest: Level,
-    },
     /// This binary does not recognize a command.
     #[error(
         "received a command that this version of zwerm does not support: run the same version as the other nodes"
@@ -67,16 +57,14 @@ fn remedy(newest: Level) -> &'static str {
     }
 }
 
-/// Checks that the cluster's feature level is among the supported `levels`.
-pub fn check(levels: Levels, cluster: Level) -> Result<(), LevelError> {
-    let Levels { oldest, newest } = levels;
-    if levels.supports(cluster) {
-        Ok(())
-    } else if cluster > newest {
-        Err(LevelError::TooOld { cluster, newest })
-    } else {
-        Err(LevelError::TooNew { cluster, oldest })
-    }
+/// Checks that the cluster's feature level is not newer than the supported `levels`.
+pub fn check(Levels { newest, .. }: Levels, cluster: Level) -> Result<(), LevelError> {
+    if cluster > newest { Err(LevelError::TooOld { cluster, newest }) } else { Ok(()) }
+}
+
+/// Returns whether a node runs a version, or has a `cluster.max_level`, with which this node cannot share a cluster.
+pub(crate) fn is_outdated(node: &NodeInfo) -> bool {
+    node.newest_level < OLDEST
 }
 
 /// The feature level guard. It shuts the node down at the first unsupported command, because its state would diverge
@@ -105,11 +93,7 @@ impl FeatureGate {
     /// its content (`None` for an unknown command). A failure is also recorded as the reason for shutting down.
     pub fn admit(&self, stamped: u32, seen: Option<Level>) -> Result<(), LevelError> {
         let cluster = level_from_wire(stamped).max(seen.unwrap_or_default());
-        let admitted = match check(self.levels, cluster) {
-            // A level below the oldest supported one occurs only in old entries, which every version can read.
-            Ok(()) | Err(LevelError::TooNew { .. }) => seen.map(drop).ok_or(LevelError::Unknown),
-            Err(error) => Err(error),
-        };
+        let admitted = check(self.levels, cluster).and(seen.map(drop).ok_or(LevelError::Unknown));
         admitted.inspect_err(|error| self.fail(error.clone()))
     }
 
@@ -139,7 +123,7 @@ impl FeatureGate {
 ///
 /// # Errors
 /// Returns a human-readable reason why the nodes cannot form a cluster.
-pub(crate) fn initial_level(nodes: &[NodeInfo], replicas: u32) -> Result<Level, String> {
+pub(crate) fn initial_level(nodes: &[NodeInfo]) -> Result<Level, String> {
     let lowest = nodes.iter().min_by_key(|node| level_from_wire(node.newest_level));
     let Some(lowest) = lowest else { return Err("no nodes discovered".to_owned()) };
     let level = level_from_wire(lowest.newest_level);
@@ -152,50 +136,7 @@ pub(crate) fn initial_level(nodes: &[NodeInfo], replicas: u32) -> Result<Level, 
             level_from_wire(newer.oldest_level)
         ));
     }
-    if replicas_from_wire(replicas) != DEFAULT_REPLICAS && level < REPLICAS {
-        return Err(format!(
-            "cluster.replicas = {replicas} needs feature level {REPLICAS}, but node {} supports at most {level}: \
-             upgrade it to this version of zwerm, or remove cluster.replicas and set the replication factor later \
-             (`zwerm ctl cluster replicas`)",
-            lowest.name
-        ));
-    }
     Ok(level)
-}
-
-/// A command requires a feature level that the cluster has not reached.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("feature level {needed} is required, but the cluster is at level {level}: {}", describe_blockers(.blocked_by))]
-pub struct LevelTooLow {
-    /// The level that the command requires.
-    pub needed: Level,
-    /// The cluster's current level.
-    pub level: Level,
-    /// The names of the nodes that block the upgrade. If empty, the level is about to rise.
-    pub blocked_by: Vec<String>,
-}
-
-fn describe_blockers(nodes: &[String]) -> String {
-    match nodes {
-        [] => "the level is about to be raised; try again".to_owned(),
-        [node] => {
-            format!(
-                "node {node} does not support it; upgrade the node, or remove it if it is permanently down"
-            )
-        }
-        nodes => format!("nodes {} do not support it; upgrade them", nodes.join(", ")),
-    }
-}
-
-impl LevelTooLow {
-    /// Checks that the cluster has reached the level `needed`.
-    pub fn check(control: &Control, needed: Level) -> Result<(), Self> {
-        if control.level() >= needed { Ok(()) } else { Err(Self::now(control, needed)) }
-    }
-
-    pub(crate) fn now(control: &Control, needed: Level) -> Self {
-        Self { needed, level: control.level(), blocked_by: blocking_nodes(control, needed) }
-    }
 }
 
 /// Returns the sorted names of the members that do not support `level`.
@@ -246,18 +187,13 @@ mod tests {
         let before = node("before", 0, 0);
         let now = node("now", 1, 2);
         let later = node("later", 2, 3);
-        for (nodes, replicas, level) in [
-            (vec![before.clone(), now.clone()], 3, Ok(1)),
-            (vec![now.clone(), later.clone()], 5, Ok(2)),
-            (vec![later.clone()], 1, Ok(3)),
-            (
-                vec![now, before.clone()],
-                5,
-                Err("cluster.replicas = 5 needs feature level 2, but node before"),
-            ),
-            (vec![before, later], 3, Err("node before supports at most feature level 1, but node later")),
+        for (nodes, level) in [
+            (vec![before.clone(), now.clone()], Ok(1)),
+            (vec![now, later.clone()], Ok(2)),
+            (vec![later.clone()], Ok(3)),
+            (vec![before, later], Err("node before supports at most feature level 1, but node later")),
         ] {
-            match (initial_level(&nodes, replicas), level) {
+            match (initial_level(&nodes), level) {
                 (Ok(found), Ok(level)) => assert_eq!(found, level),
                 (Err(why), Err(wanted)) => assert!(why.starts_with(wanted), "{why}"),
                 (found, wanted) => panic!("expected {wanted:?}, found {found:?}"),
@@ -267,24 +203,11 @@ mod tests {
 
     #[test]
     fn errors_state_the_remedy() {
-        let message = |error: &dyn std::error::Error| error.to_string();
-        let low = |names: &[&str]| LevelTooLow {
-            needed: 2,
-            level: 1,
-            blocked_by: names.iter().map(ToString::to_string).collect(),
-        };
-        for (text, wanted) in [
-            (message(&check(Levels { oldest: 1, newest: 1 }, 2).unwrap_err()), "cluster.max_level limits it"),
-            (
-                message(&check(Levels { oldest: 1, newest: NEWEST }, NEWEST + 1).unwrap_err()),
-                "the same version of zwerm as the other",
-            ),
-            (message(&check(Levels { oldest: 3, newest: 4 }, 2).unwrap_err()), "an intermediate version"),
-            (message(&low(&["n1"])), "the cluster is at level 1: node n1 does not support it"),
-            (message(&low(&["n1", "n2"])), "nodes n1, n2 do not support it"),
-            (message(&low(&[])), "about to be raised"),
-        ] {
-            assert!(text.contains(wanted), "{text}");
+        for (newest, remedy) in
+            [(NEWEST - 1, "cluster.max_level limits it"), (NEWEST, "run the same version")]
+        {
+            let text = check(Levels { oldest: 1, newest }, NEWEST + 1).unwrap_err().to_string();
+            assert!(text.contains(remedy), "{text}");
         }
     }
 }

@@ -52,7 +52,7 @@ mod zones;
 
 pub use access::{AccessError, ChangeAccess, change_access};
 pub use admission::Admission;
-pub use barrier::{Barrier, BarrierQueue, run_barrier};
+pub use barrier::Barrier;
 pub use bootstrap::{Bootstrap, BootstrapConfig};
 pub use clock::{Clock, WallClock, until_next};
 pub use cluster_settings::{ReplicasError, persist_level, set_replicas};
@@ -70,9 +70,9 @@ pub use leadership::{
 pub use lease::{Lease, LeaseConfig};
 pub use lease_grantor::LeaseGrantor;
 pub use lease_stream::serve_lease_stream;
-pub use levels::{FeatureGate, LevelError, LevelTooLow, blocking_nodes, check};
+pub use levels::{FeatureGate, LevelError, blocking_nodes, check};
 pub use members::reconcile_members;
-pub use membership::{Membership, encode_record, load, log_may_move};
+pub use membership::{Membership, encode_record, load};
 pub use moving::move_shard;
 pub use node_info::{Addresses, NodeInfoSource};
 pub use opening::{GroupOpener, InitialRole, LivenessLog};

@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use zwerm_raft::{Group, GroupStatus, MembershipError, NodeId, Role};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::RESILIENT_MOVES;
 use zwerm_state_machine::records::{Move, Node, Placement, Removed, control_command::Command};
 
 use crate::cluster_settings::next_level;
@@ -65,8 +64,10 @@ pub async fn reconcile_members(
         if let Some(raise) = next_level(&ctx.control.state(), groups.newest()) {
             groups.propose_control(Command::RaiseLevel(raise)).await;
         }
-        move_shards(ctx, groups, &gone).await;
-        remove_departed(ctx, groups, &group).await;
+        if ctx.control.is_upgraded() {
+            move_shards(ctx, groups, &gone).await;
+            remove_departed(ctx, groups, &group).await;
+        }
         // All branches are cancel safe. A closed watch is detected in the next round.
         tokio::select! {
             changed = status.changed() => drop(changed),
@@ -237,9 +238,7 @@ fn redirect(
 ) -> Option<Vec<NodeId>> {
     let Placement { voters, next, .. } = placement;
     let is_up = |node: NodeId| control.node(node).is_some_and(|node| node.up);
-    // Below level 7, the state machine refuses a move that keeps a new replica on a leaving node.
-    let can_stay = |node: &Node| node.up && (!node.leaving || control.level() >= RESILIENT_MOVES);
-    if next.iter().any(|node| !voters.contains(node) && control.node(*node).is_some_and(can_stay)) {
+    if next.iter().any(|node| !voters.contains(node) && is_up(*node)) {
         // The new replica may vote already, and then deleting it would cost the quorum. It replaces the failed voters
         // instead, once those are no longer wanted.
         let outgoing = voters.iter().filter(|node| !next.contains(node));
@@ -464,19 +463,6 @@ mod tests {
                 );
             }
         }
-    }
-
-    #[test]
-    fn move_to_a_leaving_node_is_redirected_below_level_7() {
-        let mut control = formed(5, 1);
-        let voters = control.placement()[0].voters.clone();
-        let incoming = (1..=5).find(|node| !voters.contains(node)).unwrap();
-        let next = vec![voters[0], voters[1], incoming];
-        apply(&mut control, Command::Move(Move { shard: 0, base: 0, next }));
-        apply(&mut control, Command::Leave(Leave { id: incoming, dead: false }));
-        apply(&mut control, Command::NodeDown(NodeDown { id: voters[0], incarnation: 1 }));
-        settle_without(&mut control, &BTreeSet::from([voters[0]]));
-        assert!(!control.hosts_replicas(incoming) && !control.hosts_replicas(voters[0]));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use prost::Message as _;
 use tokio::sync::Notify;
 use zwerm_peers::Peers;
 use zwerm_peers::proto::BootstrapInfo;
-use zwerm_state_machine::level::{LOG_OUT_OF_LINE, Level, Levels, level_from_wire};
+use zwerm_state_machine::level::{Level, Levels, level_from_wire};
 use zwerm_store::keyspace::{Bootstrap as BootstrapSpace, KeySpace};
 use zwerm_store::{Engine, StoreError};
 
@@ -35,16 +35,6 @@ pub fn load(engine: &dyn Engine) -> Result<Option<BootstrapInfo>, StoreError> {
         }
         None => Err(StoreError::Damaged("the formation record is empty".to_owned())),
     }
-}
-
-/// Returns whether the Raft log may be stored where version 0.1.0 does not look for it. That is the case if the
-/// cluster's feature level excludes 0.1.0, or if there is no cluster yet and this node supports such a level.
-///
-/// # Errors
-/// Fails if the volume cannot be read.
-pub fn log_may_move(engine: &dyn Engine, levels: Levels) -> Result<bool, StoreError> {
-    let level = load(engine)?.map_or(levels.newest, |formation| level_from_wire(formation.level));
-    Ok(level >= LOG_OUT_OF_LINE)
 }
 
 /// Encodes a formation record for storage under the key of [`BootstrapSpace`].

@@ -33,7 +33,6 @@ use std::time::Duration;
 
 use zwerm_raft::{Group, GroupStatus, MembershipError, NodeId};
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::level::RESILIENT_MOVES;
 use zwerm_state_machine::records::{Moved, Placement, control_command::Command};
 
 use crate::context::NodeContext;
@@ -59,8 +58,8 @@ pub async fn move_shard(ctx: &NodeContext, proposals: &ProposalRouter, group: &G
 async fn enable_elections_when_current(ctx: &NodeContext, group: &Group) {
     inject_bug!(ElectIncomingReplica, return);
     let placement = ctx.control.state().placement_of(shard_of_group(group.id())).cloned();
-    // Until a shard has moved, every voter set needs one of its first voters, whose log is current. After a move below
-    // level 7, the index is unknown, and the replica waits until the placement lists it as a voter.
+    // Until a shard has moved, every voter set needs one of its first voters, whose log is current. A stored placement
+    // may lack the index, and the replica then waits until the placement lists it as a voter.
     let Some(placement) = placement.filter(|placement| !placement.moved || placement.voters_index > 0) else {
         return;
     };
@@ -82,9 +81,8 @@ async fn lead_moves(ctx: &NodeContext, proposals: &ProposalRouter, group: &Group
         let placement = ctx.control.state().placement_of(shard).cloned();
         if let Some(placement) = placement.filter(has_work) {
             match advance(ctx, group, &placement, &mut learners_version).await {
-                Ok(MoveProgress::Moved(index)) => {
+                Ok(MoveProgress::Moved(voters_index)) => {
                     tracing::info!(shard, version = placement.version, "shard move completed");
-                    let voters_index = if ctx.control.level() >= RESILIENT_MOVES { index } else { 0 };
                     let command = Command::Moved(Moved { shard, base: placement.version, voters_index });
                     // The command is ignored if another leader reported first, and the state then reflects that.
                     proposals.propose(control_request(command, false)).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use zwerm_peers::proto::NodeInfo;
-use zwerm_state_machine::level::{Level, Levels, MEMORY_BUDGETS, STORAGE_FAULTS, ZONES};
+use zwerm_state_machine::level::Levels;
 use zwerm_state_machine::records::Node;
 
 use crate::context::NodeContext;
@@ -42,7 +42,6 @@ impl NodeInfoSource {
     #[must_use]
     pub fn node_info(&self) -> NodeInfo {
         let own = &self.ctx.own;
-        let level = self.membership.level();
         NodeInfo {
             id: own.id,
             name: own.name.clone(),
@@ -56,20 +55,18 @@ impl NodeInfoSource {
             draining: own.is_draining_or_stopping(),
             oldest_level: self.levels.oldest,
             newest_level: self.levels.newest,
-            level,
-            damaged: level >= STORAGE_FAULTS && own.is_damaged(),
-            full: level >= STORAGE_FAULTS && own.is_full(),
-            memory: if level >= MEMORY_BUDGETS { own.memory().into() } else { 0 },
+            level: self.membership.level(),
+            damaged: own.is_damaged(),
+            full: own.is_full(),
+            memory: own.memory().into(),
             progress: None,
-            // A node that restarts may not know the level yet, and would appear to have lost its zone. The receiver
-            // therefore checks the level, and older versions ignore the field.
             zone: self.addresses.zone.clone(),
         }
     }
 }
 
-/// Converts a node's metadata to the record that the control group stores at this feature level.
-pub(crate) fn to_node_record(node_info: &NodeInfo, level: Level) -> Node {
+/// Converts a node's metadata to the record that the control group stores.
+pub(crate) fn to_node_record(node_info: &NodeInfo) -> Node {
     Node {
         id: node_info.id,
         incarnation: node_info.incarnation,
@@ -85,7 +82,7 @@ pub(crate) fn to_node_record(node_info: &NodeInfo, level: Level) -> Node {
         damaged: node_info.damaged,
         full: node_info.full,
         memory: node_info.memory,
-        zone: if level >= ZONES { node_info.zone.clone() } else { String::new() },
+        zone: node_info.zone.clone(),
     }
 }
 
@@ -106,12 +103,6 @@ pub(crate) fn to_node_info(node: &Node) -> NodeInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_zone_is_replicated_only_at_its_level() {
-        let node_info = NodeInfo { zone: "a".into(), ..NodeInfo::default() };
-        assert_eq!([0, ZONES - 1, ZONES].map(|level| to_node_record(&node_info, level).zone), ["", "", "a"]);
-    }
 
     #[test]
     fn node_info_encoding_is_stable() {

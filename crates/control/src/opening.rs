@@ -113,11 +113,8 @@ impl GroupOpener {
 
 /// Returns the initial voters of the control group, or an empty set if this node joined later.
 fn initial_voters(formation: &BootstrapInfo) -> BTreeSet<NodeId> {
-    let members: Vec<Node> = formation
-        .members
-        .iter()
-        .map(|node| Node { up: true, ..to_node_record(node, formation.level) })
-        .collect();
+    let members: Vec<Node> =
+        formation.members.iter().map(|node| Node { up: true, ..to_node_record(node) }).collect();
     let members = members.iter().filter(|_| !formation.joined);
     control_voters(members, &BTreeSet::new())
 }

@@ -17,7 +17,6 @@ use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{GroupId, NodeId, transfer_time};
 use zwerm_runtime::Backoff;
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::level::{BATCHES, MEMORY_BUDGETS, SUSPENSION};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{ControlReply, ShardBatch};
@@ -29,8 +28,6 @@ use crate::membership::Membership;
 /// The timeout of one attempt with a small command. A commit can wait for four syncs of a disk that is just fast enough not
 /// to be suspended, and a shorter attempt would be repeated forever. A barrier may wait for a lease to expire.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
-/// The same without a barrier below feature level 5, where no suspension ends an attempt across a broken link.
-const SHORT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a slow attempt checks whether another node has become the better target.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an attempt waits for a node that is suspended or down, unless the local replica names it as the leader. Such a
@@ -42,11 +39,6 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 
 /// The overall timeout of `ProposalRouter::propose_control`.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Returns a request with no command, only a barrier after everything that the control group has committed.
-pub(crate) fn barrier_request() -> ProposeRequest {
-    ProposeRequest { group: CONTROL.0, command: Bytes::new(), barrier: true }
-}
 
 /// Routes proposals to the leader of any group.
 #[derive(Debug)]
@@ -101,23 +93,31 @@ impl ProposalRouter {
     /// Proposes a command to the control group. Returns `None` if there is no reply within [`PROPOSAL_TIMEOUT`], or if this
     /// version cannot decode it.
     pub async fn propose_control(&self, command: Command) -> Option<Reply> {
+        // Removing a lost member is what lets a cluster with older data raise its level.
+        let waits_for_level = !matches!(command, Command::Leave(_));
+        let request = control_request(command, false);
         // Boxed so that callers' futures do not nest the whole proposal future.
-        let proposed = Box::pin(self.propose(control_request(command, false)));
+        let proposed = Box::pin(async {
+            if waits_for_level {
+                self.ctx.control.upgraded().await;
+            }
+            self.route(request, 0, false).await.reply
+        });
         let proposed = tokio::time::timeout(PROPOSAL_TIMEOUT, proposed).await;
         ControlReply::decode(proposed.ok()?).ok()?.reply
     }
 
     /// Retries a proposal until it is committed or rejected. Returns the state machine's reply, or the leader's
-    /// equivalent rejection.
+    /// equivalent rejection. In a cluster with older data, it first waits for the feature level to rise.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
     pub async fn propose(&self, request: ProposeRequest) -> Bytes {
+        self.ctx.control.upgraded().await;
         self.route(request, 0, false).await.reply
     }
 
-    /// Like [`propose`](Self::propose), for a shard batch that can wait at the leader ([`Groups::propose_paced`]). A
-    /// `pace_ms` other than 0 requires feature level 4.
+    /// Like [`propose`](Self::propose), for a shard batch that can wait at the leader ([`Groups::propose_paced`]).
     pub async fn propose_batch(&self, group: GroupId, mut batch: ShardBatch, pace_ms: u32) -> Bytes {
         // A local leader would otherwise decode and encode the batch again, only to stamp it.
         let is_stamped =
@@ -130,9 +130,7 @@ impl ProposalRouter {
 
     /// Announces a payload that several batches may contain, so that each node receives it only once.
     pub fn expect_repeats(&self, payload: &Bytes) {
-        if self.ctx.control.level() >= MEMORY_BUDGETS {
-            self.peers.payloads().offer(self.ctx.own.id, payload);
-        }
+        self.peers.payloads().offer(self.ctx.own.id, payload);
     }
 
     /// Searches until a node confirms with a quorum that it leads the group, and returns that node. It writes nothing.
@@ -201,16 +199,18 @@ impl ProposalRouter {
         pace_ms: u32,
         is_stamped: bool,
     ) -> Result<ProposeReply, ProposalError> {
-        let is_short = !request.barrier && self.ctx.control.level() < SUSPENSION;
-        inject_bug!(AwaitSlowCommit, is_short = true);
-        let time_limit = if is_short { SHORT_ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        let time_limit = ATTEMPT_TIMEOUT;
+        inject_bug!(
+            AwaitSlowCommit,
+            time_limit = if request.barrier { time_limit } else { Duration::from_secs(3) }
+        );
         let time_limit = time_limit + transfer_time(request.command.len());
         if node == self.ctx.own.id {
             let attempt =
                 tokio::time::timeout(time_limit, self.groups.submit(request.clone(), pace_ms, is_stamped));
             return attempt.await.unwrap_or_else(|_| Err(ProposalError("timed out".to_owned())));
         }
-        let reply = if request.group != CONTROL.0 && self.ctx.control.level() >= BATCHES {
+        let reply = if request.group != CONTROL.0 {
             self.peers.propose_batch(node, request.clone(), pace_ms, time_limit).await
         } else {
             self.peers.propose(node, request.clone(), time_limit).await

@@ -17,7 +17,6 @@ use zwerm_peers::Peers;
 use zwerm_peers::proto::{JoinRequest, NodeInfo};
 use zwerm_raft::{Health, NodeId};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::STORAGE_FAULTS;
 
 use crate::admission::Admission;
 use crate::context::NodeContext;
@@ -39,13 +38,6 @@ pub enum RebuildError {
     /// The request was not granted, but a retry may succeed.
     #[error("{0}")]
     NotYet(String),
-}
-
-fn level_too_low(level: u32) -> String {
-    format!(
-        "automatic rebuilds need feature level {STORAGE_FAULTS}, and the cluster is at level {level}; finish the upgrade, or \
-         move this node's data directory away while all other nodes are up"
-    )
 }
 
 /// A damaged node that is not running, and the node that it wants to become.
@@ -83,10 +75,6 @@ pub async fn request_rebuild(peers: &Peers, request: &RebuildRequest) -> Result<
             !member.cluster_id.is_empty() && cluster_id.as_ref().is_none_or(|own| *own == member.cluster_id)
         };
         let Some(member) = answer.ok().filter(is_ours) else { continue };
-        if member.level < STORAGE_FAULTS {
-            reason = level_too_low(member.level);
-            continue;
-        }
         peers.learn(member.id, member.incarnation, &member.cluster_addr);
         match peers.join(member.id, join_request(successor.clone(), predecessor.unwrap_or_default())).await {
             Ok(reply) if reply.bootstrap.is_some() => return Ok(member.cluster_id),
@@ -159,9 +147,6 @@ impl Rebuild {
 
     async fn send_request(&self, id: NodeId) -> Result<(), String> {
         let own = self.node_info.node_info();
-        if own.level < STORAGE_FAULTS {
-            return Err(level_too_low(own.level));
-        }
         let successor = NodeInfo { id, incarnation: 0, draining: false, damaged: false, ..own };
         let reply = self.admission.join(join_request(successor, self.ctx.own.id)).await;
         reply.bootstrap.map(drop).ok_or(reply.refused)

@@ -61,7 +61,7 @@ impl RollbackDetector {
         self.health.is_trusted()
     }
 
-    /// Checks what a peer has sent; older versions send nothing. Returns false if either node was rolled back, in which case
+    /// Checks what a peer has sent, if anything. Returns false if either node was rolled back, in which case
     /// the message that came with it must be ignored.
     pub fn accept(&self, peer: NodeId, progress: Option<SyncProgress>) -> bool {
         inject_bug!(SyncProgress, return self.is_trusted());

@@ -7,8 +7,7 @@
 //!
 //! A round only delays and groups proposals, so P4 is unaffected. Each proposer still gets the state machine's reply to
 //! its own command, and waits for the barrier at the index of the entry that contains it. If a round fails, for example
-//! because the leader has changed, all its proposers retry, which is safe because route commands are idempotent. Below
-//! feature level 4, the commands of a round are separate entries that are appended together.
+//! because the leader has changed, all its proposers retry, which is safe because route commands are idempotent.
 //!
 //! Start at [`RouteRounds::propose`] and [`run_rounds`].
 
@@ -21,7 +20,6 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use zwerm_raft::{Group, ProposeError, Proposed};
-use zwerm_state_machine::level::{ROUTE_ROUNDS, level_to_wire};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::{ControlCommand, RouteBatch, RouteBatchReply};
 
@@ -140,15 +138,14 @@ async fn pace<F: Future<Output = ()>>(RoundQueue(mut queue): RoundQueue, run: im
 async fn commit(ctx: &NodeContext, group: &Group, mut round: Vec<Proposal>) -> Option<u64> {
     // A proposer that has given up retries, and no longer holds the gate that a backup waits for.
     round.retain(|proposal| !proposal.done.is_closed());
-    let level = ctx.control.level();
-    if round.len() < 2 || level < ROUTE_ROUNDS {
-        let propose = |Proposal { command, done }| async move { answer(done, group.propose(command).await) };
-        return futures::future::join_all(round.into_iter().map(propose)).await.into_iter().max().flatten();
+    if round.len() < 2 {
+        let Proposal { command, done } = round.pop()?;
+        return answer(done, group.propose(command).await);
     }
     let commands = round.iter().map(|proposal| proposal.command.clone()).collect();
     // No command was admitted above the cluster's level, so a node that supports it can apply them all.
     let at_ms = ctx.now_ms();
-    let level = level_to_wire(level);
+    let level = ctx.control.level();
     let batch = ControlCommand { at_ms, level, command: Some(Command::RouteBatch(RouteBatch { commands })) };
     let proposed = group.propose(batch.encode_to_vec().into()).await;
     let replies =

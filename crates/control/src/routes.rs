@@ -13,7 +13,6 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use zwerm_peers::LocalNode;
 use zwerm_routing::{ConnectedMember, Interest, RouteKey};
-use zwerm_state_machine::level::WORK_QUEUES;
 use zwerm_state_machine::records::{
     CompactChanges, ControlReply, Refusal, Route, Routes, control_command::Command, control_reply::Reply,
 };
@@ -204,7 +203,7 @@ impl RoutePublisher {
         if incarnation < self.wanted_by {
             return self.waiting.push(routed);
         }
-        if connected.is_empty() || self.ctx.control.level() < WORK_QUEUES {
+        if connected.is_empty() {
             self.connected.remove(&filter);
         } else {
             self.connected.insert(filter.clone(), connected);
@@ -278,10 +277,6 @@ impl RoutePublisher {
                 Some(Reply::Ignored(ignored)) => match ignored.reason() {
                     // The command was applied, and its reply was lost.
                     Refusal::StaleVersion => return Ok(()),
-                    // The table was converted first. The view owns the sender, so the channel stays open.
-                    Refusal::Level if key.is_none() => {
-                        drop(control.watch_topology().wait_for(|_| control.routes().key().is_some()).await);
-                    }
                     reason => return Err(reason),
                 },
                 // The outcome is unknown, so the version must not change.

@@ -18,7 +18,6 @@ use zwerm_peers::{Peers, Reachability};
 use zwerm_raft::{Host, NodeId};
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{INACTIVE_PROBERS, SUSPENSION};
 
 use crate::context::NodeContext;
 use crate::lease::{Lease, LeaseConfig};
@@ -219,9 +218,6 @@ impl SymptomMonitor {
         let now = self.clock.now();
         let previous = std::mem::replace(&mut self.sampled_at, now);
         self.without_lease_since = (!self.lease.is_valid()).then(|| self.without_lease_since.unwrap_or(now));
-        if control.level() < SUSPENSION {
-            return Vec::new();
-        }
         let timing = self.symptoms.timing;
         let seeks_leases = self.seeks_leases(control);
         let own = self.ctx.own.id;
@@ -268,7 +264,7 @@ impl SymptomMonitor {
         };
         let has_expired = |since: Duration| self.sampled_at >= since + self.symptoms.timing.expiry();
         let mut inactive_probers = self.symptoms.recent_probers();
-        inactive_probers.retain(|node| control.level() >= INACTIVE_PROBERS && !control.is_active(*node));
+        inactive_probers.retain(|node| !control.is_active(*node));
         let findings = Findings {
             is_disk_stalled: self.symptoms.disk_stall().is_some(),
             unreachable: peers_with(&|link| link.unanswered_since.is_some_and(has_expired)),

@@ -13,7 +13,7 @@ use prost::Message as _;
 use tokio::sync::{Notify, watch};
 use zwerm_raft::{Machine, NodeId, SnapshotEncoder};
 use zwerm_routing::RouteTable;
-use zwerm_state_machine::level::Level;
+use zwerm_state_machine::level::{Level, OLDEST};
 use zwerm_state_machine::records::{ControlCommand, Node, RouteBatchReply, control_command::Command};
 use zwerm_state_machine::{Access, Control};
 
@@ -80,6 +80,19 @@ impl ControlView {
     #[must_use]
     pub fn level(&self) -> Level {
         self.state.load().level()
+    }
+
+    /// Returns whether the cluster has a feature level at which this version serves clients. One with older data has not
+    /// until all its members run this version, and a node that is still replaying its log does not know yet.
+    #[must_use]
+    pub fn is_upgraded(&self) -> bool {
+        self.level() >= OLDEST
+    }
+
+    /// Waits until [`is_upgraded`](Self::is_upgraded) holds, which it then does for good. Cancel safe.
+    pub async fn upgraded(&self) {
+        // The sender is part of `self`, so the channel stays open.
+        drop(self.watch_topology().wait_for(|_| self.is_upgraded()).await);
     }
 
     /// Watches the last applied log index. It changes with every SUBSCRIBE in the cluster that changes a route.

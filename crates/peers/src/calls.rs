@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,9 +20,9 @@ use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 use zwerm_raft::NodeId;
-use zwerm_state_machine::level::{Level, STREAMED_CALLS};
+use zwerm_state_machine::level::Level;
 
 use crate::cancellable::CancellableStream;
 use crate::contact::{Contact, Reachability, WatchedStream};
@@ -178,8 +177,6 @@ pub struct Peers {
     caller: Caller,
     address_book: Arc<Mutex<BTreeMap<NodeId, Peer>>>,
     traffic: Arc<Traffic>,
-    /// The feature level of the cluster, as far as it is known.
-    level: Arc<AtomicU32>,
     payloads: Arc<PayloadCache>,
 }
 
@@ -197,7 +194,6 @@ impl Peers {
             caller: Caller { node, level, cluster, target: None },
             address_book: Arc::default(),
             traffic: Arc::default(),
-            level: Arc::default(),
             payloads: Arc::new(PayloadCache::new(0)),
         }
     }
@@ -212,15 +208,6 @@ impl Peers {
     #[must_use]
     pub fn payloads(&self) -> &Arc<PayloadCache> {
         &self.payloads
-    }
-
-    /// Records the feature level of the cluster, which determines the RPCs that calls use.
-    pub fn set_level(&self, level: Level) {
-        self.level.fetch_max(level, Ordering::Relaxed);
-    }
-
-    fn streams_calls(&self) -> bool {
-        self.level.load(Ordering::Relaxed) >= STREAMED_CALLS
     }
 
     /// Returns the counters of what this node sends. Pass them to [`serve`](crate::serve) to include its responses.
@@ -377,19 +364,17 @@ impl Peers {
         request: ProposeRequest,
         timeout: Duration,
     ) -> Result<ProposeReply, CallError> {
-        let is_large = request.command.len() > BULK_THRESHOLD;
-        if !is_large && self.streams_calls() {
+        if request.command.len() <= BULK_THRESHOLD {
             let link = self.with_peer(node, |peer| Arc::clone(&peer.proposals))?;
             let call = RaftCall { payload: request.encode_to_vec().into(), ..RaftCall::default() };
             return link.request(call, timeout).await;
         }
-        let mut client =
-            self.with_peer(node, |peer| if is_large { &peer.bulk } else { &peer.control }.clone())?;
+        let mut client = self.with_peer(node, |peer| peer.bulk.clone())?;
         // Boxed so that this rarely used future does not enlarge that of every batch.
         call_with_timeout(timeout, Box::pin(client.propose(request))).await
     }
 
-    /// Proposes a shard batch over a long-lived stream. Requires feature level 3, or 4 if `pace_ms` is not 0.
+    /// Proposes a shard batch over a long-lived stream.
     pub async fn propose_batch(
         &self,
         node: NodeId,
@@ -450,7 +435,7 @@ impl Peers {
         }
     }
 
-    /// Asks a node whether it holds a lease. Requires feature level 5.
+    /// Asks a node whether it holds a lease.
     pub async fn probe(&self, node: NodeId, timeout: Duration) -> Result<ProbeReply, CallError> {
         let mut client = self.with_peer(node, |peer| peer.control.clone())?;
         call_with_timeout(timeout, client.probe(ProbeRequest {})).await
@@ -479,7 +464,7 @@ impl Peers {
         call_with_timeout(UNARY_TIMEOUT, self.peer(node)?.control.lease(beats)).await
     }
 
-    /// Opens a forwarding stream. Also returns the peer's incarnation, which older versions do not send.
+    /// Opens a forwarding stream. Also returns the incarnation that the peer reports.
     pub async fn forward(
         &self,
         node: NodeId,
@@ -491,7 +476,7 @@ impl Peers {
         Ok((incarnation, response.into_inner()))
     }
 
-    /// Waits until this node has received everything that is in the node's lane to it. Requires feature level 7.
+    /// Waits until this node has received everything that is in the node's lane to it.
     pub async fn flush(&self, node: NodeId) -> Result<(), CallError> {
         let mut client = self.with_peer(node, |peer| peer.control.clone())?;
         call_with_timeout(UNARY_TIMEOUT, client.flush(FlushRequest {})).await.map(drop)
@@ -513,15 +498,12 @@ impl Peers {
         request: ReadIndexRequest,
         timeout: Duration,
     ) -> Result<ReadIndexReply, CallError> {
-        if self.streams_calls() {
-            let link = self.with_peer(node, |peer| Arc::clone(&peer.read_indices))?;
-            let call = RaftCall { payload: request.encode_to_vec().into(), ..RaftCall::default() };
-            return link.request(call, timeout).await;
-        }
-        call_with_timeout(timeout, self.peer(node)?.control.read_index(request)).await
+        let link = self.with_peer(node, |peer| Arc::clone(&peer.read_indices))?;
+        link.request(RaftCall { payload: request.encode_to_vec().into(), ..RaftCall::default() }, timeout)
+            .await
     }
 
-    /// Looks up a batch of filters in shards that the node leads, over a long-lived stream. Requires feature level 4.
+    /// Looks up a batch of filters in shards that the node leads, over a long-lived stream.
     pub async fn look_up(
         &self,
         node: NodeId,
@@ -560,19 +542,14 @@ impl Peers {
         call_with_timeout(UNARY_TIMEOUT, self.peer(node)?.bulk.relay(pieces)).await
     }
 
-    /// Sends a query of the admin API. Returns `None` if the node does not implement the call.
+    /// Sends a query of the admin API.
     pub async fn inspect(
         &self,
         node: NodeId,
         request: InspectRequest,
-    ) -> Result<Option<Streaming<InspectReply>>, CallError> {
+    ) -> Result<Streaming<InspectReply>, CallError> {
         let mut client = self.with_peer(node, |peer| peer.bulk.clone())?;
-        let response = tokio::time::timeout(UNARY_TIMEOUT, client.inspect(request)).await;
-        match response.map_err(|_| CallError::Timeout)? {
-            Ok(replies) => Ok(Some(replies.into_inner())),
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            Err(status) => Err(status.into()),
-        }
+        call_with_timeout(UNARY_TIMEOUT, client.inspect(request)).await
     }
 
     /// Sends one Raft call and waits for its reply.

@@ -11,7 +11,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Server;
 use tonic::{Response, Status};
 use zwerm_raft::NodeId;
-use zwerm_state_machine::level::{Level, level_from_wire};
+use zwerm_state_machine::level::{Level, OLDEST};
 
 use crate::calls::{CLUSTER_KEY, INCARNATION_KEY, LEVEL_KEY, MAX_FRAME, MAX_MESSAGE, NODE_KEY, TARGET_KEY};
 use crate::cancellable::CancellableStream;
@@ -60,8 +60,8 @@ impl CallerCheck {
         Self { own, cluster }
     }
 
-    /// Returns the caller's ID if it belongs to this cluster, addresses this node, and supports the cluster's feature
-    /// level.
+    /// Returns the caller's ID if it belongs to this cluster, addresses this node, and supports both the cluster's
+    /// feature level and the oldest one of this version.
     ///
     /// # Errors
     /// Returns the status to send to the caller.
@@ -79,14 +79,15 @@ impl CallerCheck {
                 )));
             }
         }
-        // Older versions do not send the target ID.
+        // A call to whichever node has an address names no target.
         if text(TARGET_KEY).is_some_and(|target| target.parse() != Ok(self.own)) {
             return Err(Status::failed_precondition("a different node now has this address"));
         }
-        let newest = text(LEVEL_KEY).and_then(|level| level.parse().ok()).map_or(1, level_from_wire);
+        let newest = text(LEVEL_KEY).and_then(|level| level.parse().ok()).unwrap_or(1);
+        let level = level.max(OLDEST);
         if newest < level {
             return Err(Status::failed_precondition(format!(
-                "the cluster is at feature level {level}, but the caller supports at most {newest}"
+                "this node needs feature level {level}, but the caller supports at most {newest}"
             )));
         }
         text(NODE_KEY)

@@ -44,7 +44,7 @@ impl PayloadCache {
         Self { max_bytes, entries: Mutex::default() }
     }
 
-    /// Announces that the calls of `origin`, which is this node, are about to contain this payload. Requires feature level 7.
+    /// Announces that the calls of `origin`, which is this node, are about to contain this payload.
     pub fn offer(&self, origin: NodeId, payload: &Bytes) {
         let is_same = |entry: &Entry| std::ptr::eq(&*entry.payload, &**payload) || entry.payload == *payload;
         if payload.len() >= MIN_CACHED_BYTES

@@ -28,7 +28,6 @@ const KINDS: &[(&str, [&str; 2])] = &[
     ("Proposals", ["proposals", "proposals_reply"]),
     ("Forward", ["forward", "forward_reply"]),
     ("Flush", ["flush", "flush_reply"]),
-    ("ReadIndex", ["read_index", "read_index_reply"]),
     ("ReadIndices", ["read_indices", "read_indices_reply"]),
     ("Retained", ["retained", "retained_reply"]),
     ("Lookups", ["lookups", "lookups_reply"]),

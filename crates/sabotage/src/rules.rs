@@ -1,8 +1,8 @@
 //! The safety rules that the simulation can disable. Start at [`Rule`].
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A safety rule that can be disabled. At most one is disabled per process.
+/// A safety rule that can be disabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Rule {
@@ -57,8 +57,6 @@ pub enum Rule {
     BarrierCoversAllNodes,
     /// Removing a compact route leaves the routes of other filters with the same hash (P4).
     CountEqualRoutes,
-    /// The command that raises the feature level keeps every route (P4).
-    ConvertAllRoutes,
     /// Retained messages are looked up in a replica that has applied a current read index (P5).
     FreshLookup,
     /// A shard that a node refuses to search is requested again, and does not count as empty (P5).
@@ -192,7 +190,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 90] = [
+    pub const ALL: [Self; 89] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -218,7 +216,6 @@ impl Rule {
         Self::ReportLostClients,
         Self::BarrierCoversAllNodes,
         Self::CountEqualRoutes,
-        Self::ConvertAllRoutes,
         Self::FreshLookup,
         Self::RetryRefusedLookup,
         Self::RedispatchInAnyOrder,
@@ -292,17 +289,17 @@ impl Rule {
     }
 }
 
-static BROKEN: AtomicU8 = AtomicU8::new(0);
+static BROKEN: [AtomicBool; 256] = [const { AtomicBool::new(false) }; 256];
 
 /// Disables a rule for the whole process.
 pub fn break_rule(rule: Rule) {
-    BROKEN.store(rule as u8, Ordering::Relaxed);
+    BROKEN[rule as usize].store(true, Ordering::Relaxed);
 }
 
 /// Returns whether a rule is disabled.
 #[must_use]
 pub fn is_broken(rule: Rule) -> bool {
-    BROKEN.load(Ordering::Relaxed) == rule as u8
+    BROKEN[rule as usize].load(Ordering::Relaxed)
 }
 
 static ROUTE_HASH_MASK: AtomicU64 = AtomicU64::new(u64::MAX);

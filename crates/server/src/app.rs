@@ -143,7 +143,9 @@ impl App {
         let peers = listen(config.cluster.listen, "cluster.listen").await?;
         let memory = memory::limit(config.limits.memory.0);
         let (stores, sync_timers) = storage::open(&config, &identity, memory).await?;
-        memory::warnings(&config).iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in memory::warnings(&config).into_iter().chain(settings::max_level_warning(&config)) {
+            tracing::warn!("{warning}");
+        }
         let budget = memory::budget(memory);
         let cluster =
             memory::fit_cluster(settings::cluster(&config, identity.id, identity.incarnation), &budget);

@@ -32,6 +32,7 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
         .collect();
     warnings.extend(listener_warnings.iter().map(|warning| format!("warning: {warning}")));
     warnings.extend(crate::memory::warnings(config).iter().map(|warning| format!("warning: {warning}")));
+    warnings.extend(settings::max_level_warning(config).map(|warning| format!("warning: {warning}")));
     let unbound = config.auth.postgres.unbound().chain(config.auth.http.unbound());
     warnings.extend(unbound.map(|problem| format!("warning: {}", one_line(&problem))));
     let unverified = unverified_names::warnings(config, &policy);

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use zwerm_authn::UserFile;
+use zwerm_cluster::level::{Levels, OLDEST};
 use zwerm_config::Config;
 use zwerm_gateway::ClientRate;
 use zwerm_transport::Certificates;
@@ -44,7 +45,7 @@ pub(crate) fn cluster(config: &Config, id: u64, start: u64) -> zwerm_cluster::Co
         shards: config.cluster.shards,
         replicas: config.cluster.replicas,
         replace_after: Duration::from_secs(config.cluster.replace_after),
-        levels: zwerm_cluster::level::Levels::up_to(config.cluster.max_level),
+        levels: Levels::up_to(config.cluster.max_level),
         raft: zwerm_cluster::RaftConfig {
             snapshot_after_entries: config.cluster.snapshot_entries,
             max_deferred_bytes: max_deferred_bytes(config.cluster.snapshot_entries),
@@ -66,6 +67,14 @@ pub(crate) fn cluster(config: &Config, id: u64, start: u64) -> zwerm_cluster::Co
         },
         clock: Arc::new(wall_clock_ms),
     }
+}
+
+/// Returns a warning if `cluster.max_level` is lower than this version can go.
+pub(crate) fn max_level_warning(config: &Config) -> Option<String> {
+    let level = config.cluster.max_level.filter(|level| *level < OLDEST)?;
+    Some(format!(
+        "cluster.max_level = {level} counts as {OLDEST}, the oldest feature level of this version; remove it"
+    ))
 }
 
 /// Returns how far a log may grow to match a large snapshot. An operator who lowers `cluster.snapshot_entries` wants less

@@ -1,8 +1,7 @@
 //! Opens the stores of a node, and checks that they belong to its identity.
 
 use anyhow::Context as _;
-use zwerm_cluster::level::Levels;
-use zwerm_cluster::{load_formation, log_may_move};
+use zwerm_cluster::load_formation;
 use zwerm_config::Config;
 use zwerm_store::{JournalConfig, NodeStorage, Owner, StoreError, Stores, SyncTimers};
 
@@ -30,11 +29,10 @@ pub(crate) async fn open(
             .journals(JournalConfig::new(rand::random(), settings::sync_mode(config))),
     };
     let dir = config.node.data_dir.clone();
-    let levels = Levels::up_to(config.cluster.max_level);
     let expected = identity.cluster_id().filter(|_| !identity.is_rejoining()).map(str::to_owned);
     let open = move || {
         let syncs = SyncTimers::default();
-        let stores = Stores::open_node(&dir, storage, &syncs, |engine| log_may_move(engine, levels))?;
+        let stores = Stores::open_node(&dir, storage, &syncs)?;
         check_cluster(&stores, expected.as_deref()).map(|()| (stores, syncs))
     };
     let opened = tokio::task::spawn_blocking(open).await?;

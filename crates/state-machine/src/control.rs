@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 use zwerm_routing::{Destination, RouteKey, RouteTable};
-use zwerm_sabotage::inject_bug;
 
 use crate::access::Access;
 use crate::connectors::Connectors;
@@ -171,7 +170,6 @@ impl Control {
     fn convert_routes(&mut self) {
         if let Some(key) = self.route_key() {
             self.routes.convert(key);
-            inject_bug!(ConvertAllRoutes, self.routes.remove_compact(Destination::Shard(0)));
         }
     }
 

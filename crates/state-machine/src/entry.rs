@@ -99,8 +99,8 @@ impl Entry {
         self.user != 0 && self.user != claim.user && !claim.ignore_owner
     }
 
-    /// Returns the hash by which the outbox names a topic of this client. Below feature level 6 it is 0, because all
-    /// replicas must have the same state.
+    /// Returns the hash by which the outbox names a topic of this client. It is 0 after a claim without a time, so that
+    /// an older log replays to the same state.
     pub(crate) fn topic_id(&self, topic: &str) -> u64 {
         if self.arrived_ms == 0 { 0 } else { stable_id(topic) }
     }

@@ -8,7 +8,6 @@ use prost::Message as _;
 use thiserror::Error;
 use zwerm_wire::{MessageProperties, QoS, TopicError, TopicName};
 
-use crate::level::{COUNTED_PROPERTIES, Level, ORDERED_STREAMS, RECEIVED_TIME};
 use crate::limits::MAX_MESSAGE;
 use crate::records::shard_command::Command;
 use crate::records::{
@@ -105,14 +104,14 @@ impl ShardBatch {
         Ok(batch)
     }
 
-    /// Sets the time of every command and, if the cluster's `level` allows it, of every message to be queued or retained.
-    /// It also decides whether their properties count, and whether streams keep their times in order.
-    pub fn set_time(&mut self, now_ms: u64, level: Level) {
-        self.orders_streams = level >= ORDERED_STREAMS;
+    /// Sets the time of every command, and of every message to be queued or retained. It also sets the flags that make their
+    /// properties count and keep the times of streams in order, which older entries of the log lack.
+    pub fn set_time(&mut self, now_ms: u64) {
+        self.orders_streams = true;
         for command in &mut self.commands {
             command.at_ms = now_ms;
             if let Some(properties) = command.command.as_mut().and_then(Command::queued_properties_mut) {
-                properties.is_counted = level >= COUNTED_PROPERTIES;
+                properties.is_counted = true;
             }
             if let Some(
                 Command::Enqueue(Enqueue { message: Some(message), .. })
@@ -121,27 +120,13 @@ impl ShardBatch {
             ) = &mut command.command
                 && message.moved.is_none()
             {
-                message.received_ms = if level >= RECEIVED_TIME { now_ms } else { 0 };
+                message.received_ms = now_ms;
             }
         }
     }
 }
 
 impl Command {
-    /// Returns the properties of the message that the command puts into a queue or the outbox, now or later.
-    pub(crate) fn queued_properties(&self) -> Option<&Properties> {
-        match self {
-            Self::Enqueue(Enqueue { message, .. })
-            | Self::Deliver(Deliver { message, .. })
-            | Self::Receive(Receive { message, .. })
-            | Self::Delay(Delay { message, .. })
-            | Self::Claim(Claim { will: Some(Will { message, .. }), .. }) => {
-                message.as_ref()?.properties.as_deref()
-            }
-            _ => None,
-        }
-    }
-
     fn queued_properties_mut(&mut self) -> Option<&mut Properties> {
         match self {
             Self::Enqueue(Enqueue { message, .. })
@@ -223,7 +208,7 @@ pub fn content_size(message: &Message) -> usize {
         + message.properties.as_deref().map_or(0, Properties::encoded_len)
 }
 
-/// Returns the size that counts against the limits of a shard. Before feature level 6, it omits the properties.
+/// Returns the size that counts against the limits of a shard. It omits the properties unless `is_counted` is set.
 pub(crate) fn size(message: &Message) -> u32 {
     let properties = message.properties.as_deref().filter(|properties| properties.is_counted);
     let bytes = message.payload.len() + message.topic.len() + properties.map_or(0, Properties::encoded_len);

@@ -17,7 +17,6 @@ use zwerm_routing::{EVENTS_PREFIX, EventKind};
 use zwerm_sabotage::inject_bug;
 
 use crate::entry::{Entry, Visibility};
-use crate::level::PRESENCE;
 use crate::limits::{MAX_PRESENCE, MAX_TOPIC_CLIENT_ID};
 use crate::outbox::{OutboxEntry, Target};
 use crate::records::{Claim, Message, Presence, Properties, Refusal};
@@ -204,7 +203,7 @@ impl Control {
     /// none. `may_be_stale` says that this state may lack a route that a subscriber already relies on.
     #[must_use]
     pub fn presence(&self, node: u64, may_be_stale: bool) -> Option<Presence> {
-        let is_wanted = self.level() >= PRESENCE && (may_be_stale || self.routes_connection_events());
+        let is_wanted = may_be_stale || self.routes_connection_events();
         let name = || self.node(node).map(|node| node.name.clone()).unwrap_or_default();
         is_wanted.then(|| Presence { node: name(), ..Presence::default() })
     }
@@ -254,19 +253,5 @@ impl Shard {
     fn append_event(&mut self, event: &Message) {
         let number = self.messages.store_referenced(event);
         self.outbox.push(OutboxEntry::new(number, Target::All, message::size(event)));
-    }
-
-    /// Marks all connections as announced. A restored cluster ends them before it has reached the feature level at
-    /// which a command could ask for their events.
-    pub fn announce_connections(&mut self) {
-        let is_unannounced =
-            |entry: &Entry| entry.owner.connected && entry.visibility == Visibility::Unannounced;
-        let found = self.clients.iter().filter(|(_, entry)| is_unannounced(entry));
-        let found: Vec<_> = found.map(|(client, entry)| (client.clone(), Entry::clone(entry))).collect();
-        for (client, mut entry) in found {
-            entry.visibility = Visibility::Announced;
-            self.set_entry(&client, Some(entry));
-        }
-        self.touched.clear();
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 pub use self::repair::DroppedMessages;
 use crate::entry::Entry;
+use crate::level::NEWEST;
 use crate::limits::MAX_ROUTES;
 use crate::records::control_command::Command;
 use crate::records::control_reply::Reply;
@@ -16,19 +17,19 @@ use crate::records::{Bootstrap, ControlCommand, Node, Placement};
 use crate::{Control, RouteDifference, Shard};
 
 impl Control {
-    /// Returns the state of a newly bootstrapped cluster in which one node hosts all shards, or `None` if the arguments
-    /// are invalid.
+    /// Returns the state of a newly bootstrapped cluster at the newest feature level, in which one node hosts all shards,
+    /// or `None` if the arguments are invalid.
     #[must_use]
     pub fn reseed(cluster_id: &str, shards: u32, node: Node, now_ms: u64) -> Option<Self> {
         let id = node.id;
         let hosted = |shard| Placement { shard, voters: vec![id], ..Placement::default() };
         let placement = (0..shards).map(hosted).collect();
-        // The feature level is raised automatically once the node runs.
         let form = Bootstrap {
             cluster_id: cluster_id.to_owned(),
-            nodes: vec![node],
+            nodes: vec![Node { newest_level: NEWEST, ..node }],
             shards,
             placement,
+            level: NEWEST,
             ..Bootstrap::default()
         };
         let mut control = Self::new();

@@ -71,7 +71,7 @@ impl Shard {
     /// Returns whether a claim is late, and an accepted CONNECT of its client may be clearly newer.
     pub(crate) fn is_stale(&self, claim: &Claim, now_ms: u64) -> bool {
         inject_bug!(RefuseStaleClaim, return false);
-        // A claim from below feature level 6 has no time. A prompt one is not compared, because the times of a
+        // A claim in an older log has no time. A prompt one is not compared, because the times of a
         // quick reconnect through another node are too close together to be trusted.
         if claim.arrived_ms == 0 || now_ms.saturating_sub(claim.arrived_ms) <= LATE_CLAIM_MS {
             return false;

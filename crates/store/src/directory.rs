@@ -9,8 +9,8 @@ use crate::sled_guard::SledGuard;
 use crate::stores::reject_orphaned_journals;
 use crate::sync_timer::SyncTimer;
 use crate::{
-    Ballast, Engine, Files, JournalConfig, Owner, SegmentDir, SledEngine, StoreError, Stores, SyncMode,
-    SyncTimers, WatermarkFile,
+    Ballast, Files, JournalConfig, Owner, SegmentDir, SledEngine, StoreError, Stores, SyncMode, SyncTimers,
+    WatermarkFile,
 };
 
 /// The name of the database directory within a node's data directory.
@@ -36,21 +36,15 @@ pub struct NodeStorage {
 }
 
 impl Stores {
-    /// Opens or creates the stores in a directory, without a watermark. `mark` must be random. `may_migrate` inspects the
-    /// database and decides whether the log may be migrated. See [`SledEngine::open`] and [`open`](Self::open).
+    /// Opens or creates the stores in a directory, without a watermark. `mark` must be random.
+    /// See [`SledEngine::open`] and [`open`](Self::open).
     ///
     /// # Errors
     /// The errors of those two functions.
-    pub fn open_dir(
-        dir: &Path,
-        cache_bytes: u64,
-        mode: SyncMode,
-        mark: u64,
-        may_migrate: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
-    ) -> Result<Self, StoreError> {
+    pub fn open_dir(dir: &Path, cache_bytes: u64, mode: SyncMode, mark: u64) -> Result<Self, StoreError> {
         let syncs = SyncTimers::default();
         let files = journals(dir, None, &syncs)?;
-        open_with(dir, cache_bytes, JournalConfig::new(mark, mode), files, &syncs, may_migrate)
+        open_with(dir, cache_bytes, JournalConfig::new(mark, mode), files, &syncs)
     }
 
     /// Opens the stores of a node and checks them against its watermark. Writes that find the volume full release the
@@ -62,7 +56,6 @@ impl Stores {
         data_dir: &Path,
         NodeStorage { owner, cache_bytes, journals: config }: NodeStorage,
         syncs: &SyncTimers,
-        may_migrate: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
     ) -> Result<Self, StoreError> {
         let dir = data_dir.join(DATABASE_DIR);
         let file = open_file(&data_dir.join(WATERMARK_FILE), Arc::clone(&syncs.watermark));
@@ -70,7 +63,7 @@ impl Stores {
         let watermark = Some(WatermarkFile { file, owner });
         let files = Files { watermark, ..journals(&dir, Some(&Ballast::new(data_dir)), syncs)? };
         let guard = SledGuard::take(&dir);
-        let opened = open_with(&dir, cache_bytes, config, files, syncs, may_migrate);
+        let opened = open_with(&dir, cache_bytes, config, files, syncs);
         if let (Some(guard), Err(StoreError::Damaged(_))) = (guard, &opened) {
             guard.restore();
         }
@@ -95,13 +88,11 @@ fn open_with(
     config: JournalConfig,
     files: Files,
     syncs: &SyncTimers,
-    may_migrate: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
 ) -> Result<Stores, StoreError> {
     // sled would create a new database in place of the missing one.
     if !dir.join(DATA_FILE).exists() {
         reject_orphaned_journals(&files)?;
     }
     let database = SledEngine::open(dir, cache_bytes, config.mode)?.with_timer(Arc::clone(&syncs.state));
-    let may_migrate = may_migrate(&database)?;
-    Stores::open(Arc::new(database), files, config, may_migrate)
+    Stores::open(Arc::new(database), files, config)
 }

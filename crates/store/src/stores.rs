@@ -65,20 +65,13 @@ impl Stores {
         Arc::ptr_eq(&self.state, &self.log)
     }
 
-    /// Opens the journals of a database. If the log is still in the database and `may_migrate` is set, it is migrated to a
-    /// journal, which older releases cannot read. If the migration fails, for example for lack of space, the log stays
-    /// in the database.
+    /// Opens the journals of a database, which it first migrates to the current format.
     ///
     /// `config.mark` is used for new journals, and must be freshly random on each call.
     ///
     /// # Errors
     /// Returns [`StoreError::Damaged`] if synced data is missing, and fails on an I/O error.
-    pub fn open(
-        state: Arc<dyn Engine>,
-        files: Files,
-        config: JournalConfig,
-        may_migrate: bool,
-    ) -> Result<Self, StoreError> {
+    pub fn open(state: Arc<dyn Engine>, files: Files, config: JournalConfig) -> Result<Self, StoreError> {
         let config = JournalConfig { writes_summaries: true, dedup_from: Some(MIN_DEDUP_BYTES), ..config };
         let format = format::check(state.as_ref())?;
         let mark = (format >= SEPARATE_LOG).then(|| read_mark(state.as_ref())).transpose()?;
@@ -91,9 +84,7 @@ impl Stores {
         // that record.
         state.sync()?;
         let config = JournalConfig { mark: mark.unwrap_or(config.mark), ..config };
-        if !migration::run(state.as_ref(), format, &files, config, may_migrate)? {
-            return Ok(Self::single(state));
-        }
+        migration::run(state.as_ref(), format, &files, config)?;
         watermark.as_ref().map_or(Ok(()), |watermark| watermark.begin(config.mark))?;
         let log_config = JournalConfig { spare_files: SPARE_LOG_FILES, ..config };
         let log = Arc::new(Journal::open_checked(files.log, log_config, slot(Store::Log))?);
@@ -140,11 +131,11 @@ mod tests {
     use crate::keyspace::{Format, LogKey, RaftLog, RaftSnapshot, RaftVote};
     use crate::{Batch, CrashPoint, MemoryDisk, MemoryEngine, MessageLog, SyncMode};
 
-    fn open(state: &Arc<MemoryEngine>, disk: &Disks, may_migrate: bool) -> Result<Stores, StoreError> {
+    fn open(state: &Arc<MemoryEngine>, disk: &Disks) -> Result<Stores, StoreError> {
         let config = JournalConfig { segment_bytes: 10_000, ..JournalConfig::new(0x5eed, SyncMode::Fsync) };
         let files =
             Files { log: disk.0.clone(), chunks: disk.1.clone(), queues: disk.2.clone(), watermark: None };
-        Stores::open(Arc::<MemoryEngine>::clone(state), files, config, may_migrate)
+        Stores::open(Arc::<MemoryEngine>::clone(state), files, config)
     }
 
     type Disks = (Arc<MemoryDisk>, Arc<MemoryDisk>, Arc<MemoryDisk>);
@@ -181,7 +172,7 @@ mod tests {
     fn the_log_and_all_queues_have_one_copy_of_a_large_message() {
         let state = Arc::new(MemoryEngine::new());
         let disk = Disks::default();
-        let stores = open(&state, &disk, true).unwrap();
+        let stores = open(&state, &disk).unwrap();
         let message = |number: u8| Bytes::from(vec![number; 30_000]);
         let key = |group, first_index| RaftLog::key(LogKey { group, first_index, chunk: 1 });
         for number in 1..=4 {
@@ -208,7 +199,7 @@ mod tests {
             stores.log.commit(batch).unwrap();
         }
         drop(stores);
-        let stores = open(&state, &disk, true).unwrap();
+        let stores = open(&state, &disk).unwrap();
         let mut queue = MessageLog::new(3, Arc::clone(&stores.state)).with_parts(all_of_it);
         let read = queue.reader().read(&[1, 2, 3, 4]).unwrap();
         assert_eq!(read, [1, 2, 3, 4].map(|number| Some(message(number))));
@@ -222,7 +213,7 @@ mod tests {
     fn small_queued_messages_do_not_pin_the_log_and_are_reclaimed() {
         let state = Arc::new(MemoryEngine::new());
         let disk = Disks::default();
-        let stores = open(&state, &disk, true).unwrap();
+        let stores = open(&state, &disk).unwrap();
         let mut queue = MessageLog::new(1, Arc::clone(&stores.state));
         let log = disk.0.bytes();
         for number in 1..=1_000 {
@@ -243,7 +234,7 @@ mod tests {
         for is_synced in [false, true] {
             let state = Arc::new(MemoryEngine::new());
             let disk = Disks::default();
-            let engine = open(&state, &disk, true).unwrap().state;
+            let engine = open(&state, &disk).unwrap().state;
             let messages = [10, 1_000, 9_000].map(|size| Bytes::from(vec![7; size]));
             let mut queue = MessageLog::new(1, Arc::clone(&engine)).with_parts(all_of_it);
             (1..).zip(messages.clone()).for_each(|message| queue.store([message]));
@@ -253,7 +244,7 @@ mod tests {
             }
             state.crash();
             [&disk.0, &disk.1, &disk.2].into_iter().for_each(|files| files.crash(|| false));
-            let queue = MessageLog::new(1, open(&state, &disk, true).unwrap().state);
+            let queue = MessageLog::new(1, open(&state, &disk).unwrap().state);
             assert_eq!(
                 queue.reader().read(&[1, 2, 3]).unwrap(),
                 messages.map(|message| is_synced.then_some(message))
@@ -265,7 +256,7 @@ mod tests {
     fn format_2_gains_a_queue_journal_that_is_then_required() {
         let state = Arc::new(MemoryEngine::new());
         let mut disk = Disks::default();
-        let mut queue = MessageLog::new(1, open(&state, &disk, true).unwrap().log);
+        let mut queue = MessageLog::new(1, open(&state, &disk).unwrap().log);
         let message = Bytes::from(vec![7; 5_000]);
         queue.store([(1, message.clone())]);
         queue.commit(|_| true).unwrap();
@@ -273,25 +264,22 @@ mod tests {
         batch.put(Format::key(()), SEPARATE_LOG.to_be_bytes().to_vec());
         state.commit(batch).unwrap();
         disk.2 = Arc::default();
-        let queue = MessageLog::new(1, open(&state, &disk, true).unwrap().state);
+        let queue = MessageLog::new(1, open(&state, &disk).unwrap().state);
         assert_eq!(queue.reader().read(&[1]).unwrap(), [Some(message)]);
         disk.2 = Arc::default();
-        assert!(matches!(open(&state, &disk, true), Err(StoreError::Damaged(_))));
+        assert!(matches!(open(&state, &disk), Err(StoreError::Damaged(_))));
     }
 
     #[test]
-    fn log_is_migrated_when_allowed_and_deleted_from_the_database() {
+    fn log_is_migrated_and_deleted_from_the_database() {
         let (state, log) = old(MemoryEngine::new());
         let disk = Disks::default();
-        let stores = open(&state, &disk, false).unwrap();
-        assert!(stores.is_single(), "an older release can read it");
-        assert_eq!(format::check(state.as_ref()).unwrap(), 1);
-        let stores = open(&state, &disk, true).unwrap();
+        let stores = open(&state, &disk).unwrap();
         assert_eq!(log_of(stores.log.as_ref()), log);
         assert_eq!(log_of(state.as_ref()), []);
         assert!(state.get(&RaftSnapshot::key(1)).unwrap().is_some());
         drop(stores);
-        assert_eq!(log_of(open(&state, &disk, false).unwrap().log.as_ref()), log, "it stays there");
+        assert_eq!(log_of(open(&state, &disk).unwrap().log.as_ref()), log, "it stays there");
     }
 
     #[test]
@@ -304,11 +292,11 @@ mod tests {
                 let (state, log) = old(MemoryEngine::with_crash_point(&fuse));
                 let disk = (files(), files(), files());
                 fuse.crash_after(point);
-                let done = open(&state, &disk, true).is_ok_and(|stores| !stores.is_single());
+                let done = open(&state, &disk).is_ok();
                 fuse.reset();
                 state.crash_keeping(surviving);
                 [&disk.0, &disk.1, &disk.2].into_iter().for_each(|files| files.crash(|| is_written));
-                assert_eq!(log_of(open(&state, &disk, true).unwrap().log.as_ref()), log, "crash at {point}");
+                assert_eq!(log_of(open(&state, &disk).unwrap().log.as_ref()), log, "crash at {point}");
                 assert_eq!(log_of(state.as_ref()), []);
                 if done {
                     assert!(point > 30, "only {point} calls");
@@ -326,18 +314,18 @@ mod tests {
                 let files = || Arc::new(MemoryDisk::with_crash_point(&fuse));
                 let (state, log) = old(MemoryEngine::with_crash_point(&fuse));
                 let mut disk = (files(), files(), files());
-                drop(open(&state, &disk, true).unwrap());
+                drop(open(&state, &disk).unwrap());
                 let mut batch = Batch::new();
                 batch.put(Format::key(()), SEPARATE_LOG.to_be_bytes().to_vec());
                 state.commit(batch).unwrap();
                 state.sync().unwrap();
                 disk.2 = files();
                 fuse.crash_after(point);
-                let done = open(&state, &disk, true).is_ok();
+                let done = open(&state, &disk).is_ok();
                 fuse.reset();
                 state.crash_keeping(surviving);
                 [&disk.0, &disk.1, &disk.2].into_iter().for_each(|files| files.crash(|| is_written));
-                assert_eq!(log_of(open(&state, &disk, true).unwrap().log.as_ref()), log, "crash at {point}");
+                assert_eq!(log_of(open(&state, &disk).unwrap().log.as_ref()), log, "crash at {point}");
                 assert_eq!(format::check(state.as_ref()).unwrap(), format::CURRENT);
                 if done {
                     assert!(point > 5, "only {point} calls");
@@ -348,22 +336,21 @@ mod tests {
     }
 
     #[test]
-    fn log_stays_in_the_database_without_free_space() {
+    fn migration_without_free_space_fails_and_loses_nothing() {
         let (state, log) = old(MemoryEngine::new());
         let disk = Disks::default();
         disk.0.set_full(true);
-        let stores = open(&state, &disk, true).unwrap();
-        assert!(stores.is_single());
-        assert_eq!(log_of(stores.log.as_ref()), log);
+        assert!(open(&state, &disk).unwrap_err().is_out_of_space());
+        assert_eq!(format::check(state.as_ref()).unwrap(), 1);
         disk.0.set_full(false);
-        assert!(!open(&state, &disk, true).unwrap().is_single());
+        assert_eq!(log_of(open(&state, &disk).unwrap().log.as_ref()), log);
     }
 
     #[test]
     fn missing_log_is_damage() {
         let (state, _) = old(MemoryEngine::new());
-        drop(open(&state, &Disks::default(), true).unwrap());
-        let error = open(&state, &Disks::default(), true).unwrap_err();
+        drop(open(&state, &Disks::default()).unwrap());
+        let error = open(&state, &Disks::default()).unwrap_err();
         assert!(error.to_string().contains("are missing or invalid"), "{error}");
     }
 }

@@ -22,7 +22,6 @@ pub(crate) async fn create_user(nodes: &mut [Node], ctl: &CtlConfig) -> Result<(
     let role = format!("role set {USER} --max-queued-messages {LIMIT}");
     let user = format!("user add {USER} --role {USER}");
     for arguments in [role, user] {
-        // A new cluster may not have reached the feature level of limits yet.
         let attempt = async |nodes: &[Node]| run(ctl, nodes.first().context("no node")?, &arguments).await;
         watchdog::wait_until(nodes, &format!("`zwerm ctl {arguments}`"), attempt).await?;
     }

@@ -30,8 +30,6 @@ use std::process::ExitCode;
 use clap::{Parser, ValueEnum as _};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use zwerm_cluster::level::{COMPACT_ROUTES, Level, NEWEST};
-
 use nemesis::FaultBias;
 use seeds::SeedBatch;
 use topology::Topology;
@@ -90,29 +88,23 @@ struct Arguments {
     /// Probes and witnesses check P15. Without this flag, one seed in eight does so.
     #[arg(long, conflicts_with_all = ["storage_faults", "scenario"])]
     gray: bool,
-    /// Holds the cluster at this feature level, to show what it does without the newer features.
-    #[arg(long, value_parser = clap::value_parser!(Level).range(i64::from(COMPACT_ROUTES)..=i64::from(NEWEST)), conflicts_with = "upgrade")]
-    max_level: Option<Level>,
     /// Adds a subscriber to presence events. Without this flag, one seed in eight has one.
     #[arg(long, conflicts_with_all = ["transient", "scenario"])]
     presence: bool,
     /// Adds streams, and readers that resume on other nodes. Without this flag, one seed in three has them.
-    #[arg(long, conflicts_with_all = ["transient", "no_pipelining", "scenario", "max_level", "upgrade"])]
+    #[arg(long, conflicts_with_all = ["transient", "no_pipelining", "scenario"])]
     streams: bool,
     /// Runs a scripted scenario instead of random faults.
     #[arg(long, conflicts_with_all = ["power_cuts", "storage_faults", "transient"])]
     scenario: Option<Scenario>,
-    /// Runs this many nodes (1, or 3 to 9) with bursts of devices, and at random with zones, an upgrade or colliding route hashes.
+    /// Runs this many nodes (1, or 3 to 9) with bursts of devices, and at random with zones or colliding route hashes.
     /// Without this option, one seed in sixteen does so with four to nine nodes.
     #[arg(long, value_parser = parse_nodes, conflicts_with = "scenario")]
     nodes: Option<u64>,
-    /// Starts every cluster at an older feature level, and upgrades it during the run.
-    #[arg(long, requires = "nodes", conflicts_with_all = ["presence", "storage_faults"])]
-    upgrade: bool,
     /// Makes the hashes of routes collide in every seed.
     #[arg(long, requires = "nodes")]
     collisions: bool,
-    /// Injects a bug by disabling one of the broker's safety rules.
+    /// Injects a bug by disabling one of the broker's safety rules. Separate several rules with commas.
     #[arg(long = "break", value_name = "RULE")]
     broken: Option<String>,
 }
@@ -129,7 +121,7 @@ impl Arguments {
     }
 
     fn has_observer(&self, seed: u64) -> bool {
-        self.presence || (workload::has_observer(seed) && !self.is_restricted() && !self.upgrade)
+        self.presence || (workload::has_observer(seed) && !self.is_restricted())
     }
 
     fn has_streams(&self, seed: u64) -> bool {
@@ -146,12 +138,7 @@ impl Arguments {
         let mut topology = is_extended.then(|| Topology::extended(seed, self.nodes))?;
         // A collision sends a message to a node without subscribers, so P15 could not say which messages may wait for it.
         topology.has_collisions = self.collisions || (topology.has_collisions && !self.is_gray(seed));
-        topology.last_old_node = topology.last_old_node.max(self.upgrade.into());
         topology.has_zones &= topology.nodes >= topology::ZONES;
-        // Level 3 has no presence events, and does not survive storage faults.
-        if self.has_observer(seed) || self.storage_faults || self.streams || self.max_level.is_some() {
-            topology.last_old_node = 0;
-        }
         Some(topology)
     }
 
@@ -163,13 +150,11 @@ impl Arguments {
         let power_cuts = self.power_cuts.then(|| "--power-cuts".to_owned());
         let storage_faults = self.storage_faults.then(|| "--storage-faults".to_owned());
         let gray = self.gray.then(|| "--gray".to_owned());
-        let max_level = self.max_level.map(|level| format!("--max-level={level}"));
         let presence = self.presence.then(|| "--presence".to_owned());
         let streams = self.streams.then(|| "--streams".to_owned());
         let scenario = self.scenario.and_then(|scenario| scenario.to_possible_value());
         let scenario = scenario.map(|scenario| format!("--scenario={}", scenario.get_name()));
         let nodes = self.nodes.map(|nodes| format!("--nodes={nodes}"));
-        let upgrade = self.upgrade.then(|| "--upgrade".to_owned());
         let collisions = self.collisions.then(|| "--collisions".to_owned());
         [
             transient,
@@ -177,12 +162,10 @@ impl Arguments {
             power_cuts,
             storage_faults,
             gray,
-            max_level,
             presence,
             streams,
             scenario,
             nodes,
-            upgrade,
             collisions,
             broken,
         ]
@@ -245,7 +228,7 @@ fn main() -> anyhow::Result<ExitCode> {
         // This fails only if a lower limit is already set.
         let _ = setrlimit(Resource::Cpu, limit);
     }
-    arguments.broken.as_deref().map_or(Ok(()), break_rule)?;
+    arguments.broken.iter().flat_map(|rules| rules.split(',')).try_for_each(break_rule)?;
     let extended = arguments.extended_topology(seed);
     if extended.is_some_and(|topology| topology.has_collisions) {
         zwerm_sabotage::shorten_route_hashes(topology::SHORT_HASH_MASK);
@@ -270,7 +253,6 @@ fn main() -> anyhow::Result<ExitCode> {
         scenario: arguments.scenario,
         extended,
         is_gray: arguments.is_gray(seed),
-        max_level: arguments.max_level.unwrap_or(NEWEST),
     });
     let failures = match outcome {
         Ok(outcome) => {

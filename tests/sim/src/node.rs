@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use zwerm_broker::SharedStrategy;
 use zwerm_cluster::forward::LaneLimits;
-use zwerm_cluster::level::{Level, Levels};
+use zwerm_cluster::level::Levels;
 use zwerm_cluster::{
     AccessError, ChangeAccess, Dial, Failure, FaultKind, GroupId, GroupStatus, LeaseConfig, RaftConfig,
     ScrubConfig,
@@ -77,8 +77,6 @@ pub(crate) struct NodeConfig {
     /// Whether the thresholds are lowered so far that a short run with few clients reaches them. A measurement needs
     /// the defaults instead.
     pub(crate) has_low_thresholds: bool,
-    /// The newest feature level that any node supports.
-    pub(crate) max_level: Level,
     pub(crate) failure_timeout: Duration,
 }
 
@@ -86,8 +84,6 @@ pub(crate) struct NodeConfig {
 pub(crate) struct Node {
     pub(crate) host: HostId,
     settings: NodeConfig,
-    /// Whether the node supports only the previous feature level when it starts.
-    pub(crate) is_old: bool,
     net: Net,
     pub(crate) volume: Volume,
     pub(crate) disk: DiskSpeed,
@@ -132,7 +128,6 @@ impl Node {
         Self {
             host,
             settings,
-            is_old: host <= settings.topology.last_old_node,
             net: net.clone(),
             volume: Volume::new(host),
             disk: DiskSpeed::default(),
@@ -361,7 +356,7 @@ impl Node {
         };
         let syncs = Mutex::new(rng.fork());
         let sync = move || disk.sync_time(sync_start_ms.load(Ordering::Relaxed), &mut syncs.lock());
-        let Topology { nodes, shards, old_level, .. } = self.settings.topology;
+        let Topology { nodes, shards, .. } = self.settings.topology;
         zwerm_cluster::Config {
             id: self.volume.owner.node,
             name: format!("n{}", self.host),
@@ -380,7 +375,7 @@ impl Node {
             shards,
             replicas: 3,
             replace_after: REPLACE_AFTER,
-            levels: Levels::up_to(Some(if self.is_old { old_level } else { self.settings.max_level })),
+            levels: Levels::up_to(None),
             raft: RaftConfig { disk_work: DiskWork::Inline(Arc::new(sync)), ..self.raft_config() },
             lease: LeaseConfig { failure_timeout: self.settings.failure_timeout, ..LeaseConfig::default() },
             lanes: LaneLimits::default(),

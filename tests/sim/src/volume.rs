@@ -93,7 +93,7 @@ impl Volume {
         let mark = self.owner.node.wrapping_mul(1_000).wrapping_add(self.owner.start);
         let config =
             JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::new(mark, SyncMode::Fsync) };
-        Stores::open(self.database.clone(), files, config, true)
+        Stores::open(self.database.clone(), files, config)
     }
 
     /// Discards a random part of the unsynced writes.

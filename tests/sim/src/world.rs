@@ -14,8 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use zwerm_broker::SharedStrategy;
-use zwerm_cluster::level::{Level, NEWEST};
-use zwerm_oracle::{Affinity, CheckOptions, EventKind, Report, ViolationKind, check};
+use zwerm_oracle::{Affinity, CheckOptions, EventKind, Report, check};
 
 pub(crate) use self::scenarios::Scenario;
 use crate::acl_mutator::AclMutator;
@@ -29,7 +28,7 @@ use crate::net::{HostId, Net, Socket};
 use crate::node::{Group, Node, NodeConfig};
 use crate::recorder::Recorder;
 use crate::rng::Rng;
-use crate::topology::{TEXT_ROUTES, Topology, ZONES};
+use crate::topology::{Topology, ZONES};
 use crate::workload::{
     self, AclWorkload, PipeliningWorkload, ProbeWorkload, Sessions, StreamPlan, StreamWorkload, Workers,
 };
@@ -78,7 +77,7 @@ pub(crate) struct RunConfig {
     pub(crate) basic_clients_only: bool,
     /// Whether a client subscribes to presence events.
     pub(crate) has_observer: bool,
-    /// Whether there are streams with readers, if the feature level allows them.
+    /// Whether there are streams with readers.
     pub(crate) has_streams: bool,
     /// The type of every other fault.
     pub(crate) bias: Option<FaultBias>,
@@ -88,8 +87,6 @@ pub(crate) struct RunConfig {
     pub(crate) extended: Option<Topology>,
     /// Whether the faults are gray, and probes and witnesses check P15.
     pub(crate) is_gray: bool,
-    /// The newest feature level that any node supports.
-    pub(crate) max_level: Level,
 }
 
 impl RunConfig {
@@ -101,7 +98,7 @@ impl RunConfig {
     /// Returns the members of a work queue, and the strategy of shared subscriptions.
     fn workers(&self) -> Workers {
         match self.scenario {
-            None if self.has_newest_features() => workload::workers(self.seed, self.sessions),
+            None if !self.basic_clients_only => workload::workers(self.seed, self.sessions),
             Some(Scenario::TopicAffinity | Scenario::CrashedMember) => Workers {
                 clients: Vec::new(),
                 strategy: SharedStrategy::HashTopic,
@@ -109,17 +106,6 @@ impl RunConfig {
             },
             _ => Workers::default(),
         }
-    }
-
-    /// Returns whether the run may have clients that rely on the features of level 4.
-    fn has_newest_features(&self) -> bool {
-        !self.basic_clients_only && !self.extended.as_ref().is_some_and(starts_below_level_4)
-    }
-
-    /// Returns whether the cluster is at the newest feature level for the whole run.
-    fn is_at_newest_level(&self) -> bool {
-        let topology = self.scenario.map(Scenario::topology).or(self.extended);
-        self.max_level == NEWEST && !topology.is_some_and(|topology| topology.is_upgraded())
     }
 
     /// Returns the shape of the cluster.
@@ -160,11 +146,7 @@ impl RunConfig {
     }
 
     fn streams(&self) -> StreamWorkload {
-        if self.has_streams && self.is_at_newest_level() {
-            workload::streams(self.seed)
-        } else {
-            StreamWorkload::default()
-        }
+        if self.has_streams { workload::streams(self.seed) } else { StreamWorkload::default() }
     }
 
     /// Returns the clients that only runs with certain options have.
@@ -176,7 +158,7 @@ impl RunConfig {
         } else {
             Vec::new()
         };
-        if !self.basic_clients_only && self.is_at_newest_level() {
+        if !self.basic_clients_only {
             clients.extend(workload::impatient(self.seed, self.sessions));
             if self.scenario.is_none() {
                 clients.extend(workload::changes(self.seed, self.sessions));
@@ -187,11 +169,6 @@ impl RunConfig {
         }
         clients
     }
-}
-
-/// Returns whether a cluster is upgraded from a level without work queues and ordered Socket.IO commands.
-fn starts_below_level_4(topology: &Topology) -> bool {
-    topology.is_upgraded() && topology.old_level <= TEXT_ROUTES
 }
 
 /// The result of a run.
@@ -232,7 +209,6 @@ struct World {
     readiness: Option<BTreeMap<HostId, bool>>,
     /// The nodes that all other running nodes know to be down.
     declared_down: BTreeSet<HostId>,
-    max_level: Level,
     failure_timeout_ms: u64,
     nemesis: Nemesis,
     recorder: Recorder,
@@ -325,7 +301,7 @@ impl World {
         let topology = config.topology(&mut rng);
         let slowest_ms = rng.within(1..8);
         net.set_delay(0, slowest_ms);
-        let web = config.has_newest_features().then(|| workload::web(config.seed, config.sessions));
+        let web = (!config.basic_clients_only).then(|| workload::web(config.seed, config.sessions));
         let web = web.unwrap_or_default();
         let workers = config.workers();
         let has_browsers = !web.browsers.is_empty() || config.scenario.is_some_and(Scenario::has_browsers);
@@ -337,7 +313,6 @@ impl World {
             has_streams: !streams.is_empty() || config.scenario.is_some_and(Scenario::has_streams),
             shared_strategy: workers.strategy,
             has_low_thresholds: true,
-            max_level: config.max_level,
             failure_timeout: Duration::from_millis(failure_timeout_ms),
         };
         let mut nodes: Vec<Node> = (1..=topology.nodes).map(|host| Node::new(host, &net, settings)).collect();
@@ -391,7 +366,6 @@ impl World {
             pinned: probes.pinned,
             readiness: config.is_gray.then(BTreeMap::new),
             declared_down: BTreeSet::new(),
-            max_level: config.max_level,
             failure_timeout_ms,
             nemesis,
             recorder,
@@ -497,13 +471,6 @@ impl World {
         reasons.filter(|(_, reasons)| !reasons.is_empty()).collect()
     }
 
-    /// Returns whether all nodes have reached the newest feature level that they support.
-    fn is_upgraded(&self) -> bool {
-        self.nodes
-            .iter()
-            .all(|node| node.parts().is_some_and(|parts| parts.cluster.control.level() == self.max_level))
-    }
-
     /// Returns whether each shard has a replica in every zone, so that it survives the loss of any one. This holds for a
     /// cluster without zones.
     fn is_spread(&self) -> bool {
@@ -586,7 +553,7 @@ impl World {
         self.is_ending = true;
         self.end_faults()?;
         self.recorder.fault(self.now_ms, "all faults are repaired, and no new ones are injected");
-        let settled = |world: &Self| world.is_quiet() && world.is_ready() && world.is_upgraded();
+        let settled = |world: &Self| world.is_quiet() && world.is_ready();
         let started_ms = self.now_ms;
         while self.now_ms < started_ms + SETTLE_TIMEOUT_MS {
             if !self.run_until(SETTLE_TIMEOUT_MS, settled)? {
@@ -612,10 +579,7 @@ impl World {
             self.planned_clients().filter(|client| !client.is_settled()).map(Client::describe_pending);
         let waiting: Vec<String> = waiting.collect();
         let unready = self.unready_nodes();
-        let upgraded = self.is_upgraded();
-        Ok(Some(format!(
-            "timed out waiting for idle clients and ready nodes: {waiting:#?} {unready:?}, upgraded: {upgraded}"
-        )))
+        Ok(Some(format!("timed out waiting for idle clients and ready nodes: {waiting:#?} {unready:?}")))
     }
 
     fn record_drained(&mut self) {
@@ -691,13 +655,8 @@ impl World {
                 config.scenario,
                 Some(Scenario::SupersededInput | Scenario::SlowTakeover)
             ),
-            check_stale_actions: config.is_at_newest_level(),
         };
-        let mut report = check(&self.recorder.history, &options);
-        if starts_below_level_4(&self.topology) {
-            // Such a level leaves the messages of a shared subscription with an offline member.
-            report.violations.retain(|violation| violation.kind != ViolationKind::Stranded);
-        }
+        let report = check(&self.recorder.history, &options);
         let rebuilds: u32 = self.nodes.iter().map(|node| node.rebuilds).sum();
         Outcome {
             hash: self.recorder.hash(),

@@ -26,7 +26,6 @@ use std::io::Write;
 use zwerm_control::group_of;
 use zwerm_state_machine::Control;
 pub use zwerm_state_machine::DroppedMessages;
-use zwerm_state_machine::level::DEAD_LETTERS;
 
 pub use self::error::RecoverError;
 pub use self::progress::Progress;
@@ -105,7 +104,7 @@ fn write(
         state.skip_epochs(last_epoch.saturating_add(EPOCH_MARGIN));
         state.forget_arrivals_after(last_sequence);
         // Otherwise a position may have belonged to another message, and a receiver would discard this one as its duplicate.
-        if survey.is_exact() && control.level() >= DEAD_LETTERS {
+        if survey.is_exact() {
             state.keep_message_ids(&head.cluster_id);
         }
         let numbers: Vec<u64> = state.message_numbers(0).collect();

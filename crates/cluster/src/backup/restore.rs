@@ -49,8 +49,6 @@ pub(super) struct Restorer<'a> {
     seed: &'a Seed,
     stores: &'a Stores,
     downtime_ms: u64,
-    /// Whether the old cluster had subscribers to presence events.
-    has_presence: bool,
     /// The control state of the new cluster.
     control: Control,
     /// The nodes of the old cluster, including those that only a shard refers to.
@@ -71,7 +69,6 @@ impl ArchiveVisitor for Restorer<'_> {
     fn control(&mut self, control: Control) -> Result<(), StoreError> {
         self.control.adopt_access(&control);
         self.control.adopt_connectors(&control);
-        self.has_presence = control.routes_connection_events();
         self.nodes.extend(control.removed().chain(control.nodes().map(|node| node.id)));
         Ok(())
     }
@@ -83,9 +80,6 @@ impl ArchiveVisitor for Restorer<'_> {
         }
         let mut state = state.clone();
         state.postpone_expiry(self.downtime_ms);
-        if self.has_presence {
-            state.announce_connections();
-        }
         self.seed_group(group_of(shard), state.encode_snapshot())
     }
 
@@ -103,14 +97,7 @@ fn invalid_cluster() -> StoreError {
 
 impl<'a> Restorer<'a> {
     pub(super) fn new(seed: &'a Seed, stores: &'a Stores) -> Self {
-        Self {
-            seed,
-            stores,
-            downtime_ms: 0,
-            has_presence: false,
-            control: Control::new(),
-            nodes: BTreeSet::new(),
-        }
+        Self { seed, stores, downtime_ms: 0, control: Control::new(), nodes: BTreeSet::new() }
     }
 
     fn seed_group(&self, group: zwerm_raft::GroupId, state: Vec<u8>) -> Result<(), StoreError> {
@@ -124,6 +111,7 @@ impl<'a> Restorer<'a> {
         let formation = BootstrapInfo {
             cluster_id: cluster_id.clone(),
             members: vec![NodeInfo { id: *node, ..NodeInfo::default() }],
+            level: self.control.level(),
             shards: self.control.shards(),
             joined: false,
             ..BootstrapInfo::default()

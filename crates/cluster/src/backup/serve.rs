@@ -22,7 +22,6 @@ use zwerm_raft::{Group, ProposeError};
 use zwerm_runtime::Tasks;
 use zwerm_shards::{Replicas, ShardView, Shards};
 use zwerm_state_machine::Shard;
-use zwerm_state_machine::level::DEAD_LETTERS;
 use zwerm_state_machine::records::{Tick, shard_command};
 use zwerm_store::Batch;
 use zwerm_store::keyspace::{KeySpace, Pinned as PinnedSpace};
@@ -320,7 +319,7 @@ impl QuiescedShard {
         let mut copy = Shard::clone(state);
         let control = server.ctx.control.state();
         let encode = move || {
-            if let Some(cluster_id) = control.cluster_id().filter(|_| control.level() >= DEAD_LETTERS) {
+            if let Some(cluster_id) = control.cluster_id() {
                 copy.keep_message_ids(cluster_id);
             }
             copy.encode_snapshot()

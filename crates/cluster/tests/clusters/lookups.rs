@@ -65,8 +65,7 @@ async fn many_clients_share_a_few_calls_and_get_exactly_their_matches() {
     for node in 1..=5 {
         assert_found(&world, node, &mixed, &stored).await;
         // An election adds retries, so repeat until there is none.
-        let count =
-            || [&["lookups"][..], &["retained", "read_index"]].map(|kinds| calls(&world, node, kinds));
+        let count = || [&["lookups"][..], &["retained"]].map(|kinds| calls(&world, node, kinds));
         let few_calls = async {
             loop {
                 let before = count();
@@ -152,19 +151,6 @@ async fn a_single_node_finds_what_it_committed_before_a_restart() {
         world.start(1).await;
         assert_eq!(subscribe(&world, 1, "a/#").await, [("a/b".to_owned(), value)]);
         world.ready().await;
-    }
-    world.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_lookup_is_sent_below_level_4() {
-    let mut world = World::new(4);
-    world.max_level = Some(3);
-    world.form().await;
-    retain(&world, 1, "a/b", "v").await;
-    for node in 1..=4 {
-        assert_eq!(subscribe(&world, node, "a/#").await, [("a/b".to_owned(), "v".to_owned())]);
-        assert_eq!(calls(&world, node, &["lookups"]), 0);
     }
     world.stop().await;
 }

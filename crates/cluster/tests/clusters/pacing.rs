@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
-use zwerm_cluster::{Cluster, Config, GroupId, LeaseConfig, NodeId, RaftConfig, Role, level};
+use zwerm_cluster::{Cluster, Config, GroupId, LeaseConfig, NodeId, RaftConfig, Role};
 use zwerm_raft::DiskWork;
 use zwerm_state_machine::records::{Claim, Enqueue, Message, Retain, shard_command::Command};
 use zwerm_store::{MemoryEngine, Stores};
@@ -42,8 +42,6 @@ async fn start() -> World<App> {
         world.nodes.insert(node, Node { app: app(&cluster, outbox), cluster });
     }
     world.ready().await;
-    let is_upgraded = |node: &Node<App>| node.cluster.control.level() == level::NEWEST;
-    until("the newest feature level", || world.nodes.values().all(is_upgraded)).await;
     world
 }
 

@@ -267,34 +267,31 @@ fn out_of_line_count(world: &World<App>, node: NodeId) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_payloads_are_out_of_line_from_level_3_and_survive_snapshots_and_restarts() {
-    for (level, expected) in [(2, 0), (3, 8)] {
-        let mut world = World::new(3);
-        (world.max_level, world.snapshot_entries) = (Some(level), 10);
-        world.form().await;
-        world.kill(3).await;
-        let retained =
-            Vec::from_iter((0..8).map(|at| (format!("large/{at}"), at.to_string().repeat(100_000))));
-        for (topic, payload) in &retained {
-            retain(&world, 1, topic, payload).await;
-        }
-        // Write until the large payloads have been purged from all Raft logs.
-        for number in 0..200 {
-            retain(&world, 1, &format!("small/{number}"), "v").await;
-        }
-        world.kill_all().await;
-        world.form().await;
-        for node in 1..=3 {
-            until("the node has caught up", || out_of_line_count(&world, node) == expected).await;
-            assert!(read(&world, node, "large/#").await == retained, "level {level}, node {node}");
-            for view in world.cluster(node).replicas.all().values() {
-                for number in view.state().message_numbers(0) {
-                    assert_eq!(view.messages().load_records(vec![number], 1).await.unwrap().len(), 1);
-                }
+async fn large_payloads_are_out_of_line_and_survive_snapshots_and_restarts() {
+    let mut world = World::new(3);
+    world.snapshot_entries = 10;
+    world.form().await;
+    world.kill(3).await;
+    let retained = Vec::from_iter((0..8).map(|at| (format!("large/{at}"), at.to_string().repeat(100_000))));
+    for (topic, payload) in &retained {
+        retain(&world, 1, topic, payload).await;
+    }
+    // Write until the large payloads have been purged from all Raft logs.
+    for number in 0..200 {
+        retain(&world, 1, &format!("small/{number}"), "v").await;
+    }
+    world.kill_all().await;
+    world.form().await;
+    for node in 1..=3 {
+        until("the node has caught up", || out_of_line_count(&world, node) == 8).await;
+        assert!(read(&world, node, "large/#").await == retained, "node {node}");
+        for view in world.cluster(node).replicas.all().values() {
+            for number in view.state().message_numbers(0) {
+                assert_eq!(view.messages().load_records(vec![number], 1).await.unwrap().len(), 1);
             }
         }
-        world.stop().await;
     }
+    world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

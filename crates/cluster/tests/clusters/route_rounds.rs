@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use zwerm_cluster::NodeId;
-use zwerm_cluster::level::ROUTE_ROUNDS;
 
 use crate::members::{route, routes};
 use crate::recorder::{App, Recorded as _};
@@ -31,19 +30,12 @@ async fn subscribe_everywhere(world: &World<App>) -> (u64, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn busy_nodes_share_log_entries_only_at_the_feature_level_for_it() {
-    for level in [ROUTE_ROUNDS - 1, ROUTE_ROUNDS] {
-        let mut world = World::new(NODES);
-        // No node may be declared down on a slow machine, because it would then miss routes.
-        (world.max_level, world.lease.ttl) = (Some(level), Duration::from_secs(30));
-        world.form().await;
-        let (commands, entries) = subscribe_everywhere(&world).await;
-        println!("level {level}: {commands} commands in {entries} entries");
-        assert_eq!(
-            entries * 4 < commands * 3,
-            level == ROUTE_ROUNDS,
-            "{commands} commands in {entries} entries"
-        );
-        world.stop().await;
-    }
+async fn busy_nodes_share_log_entries() {
+    let mut world = World::new(NODES);
+    // No node may be declared down on a slow machine, because it would then miss routes.
+    world.lease.ttl = Duration::from_secs(30);
+    world.form().await;
+    let (commands, entries) = subscribe_everywhere(&world).await;
+    assert!(entries * 4 < commands * 3, "{commands} commands in {entries} entries");
+    world.stop().await;
 }

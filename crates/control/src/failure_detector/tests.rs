@@ -126,23 +126,20 @@ async fn each_symptom_suspends_a_node_and_the_failure_timeout_declares_it_down()
         (&[Nothing], &[]),
     ];
     for (number, (nodes, expected)) in cases.iter().enumerate() {
-        let mut leader = Leader::new(nodes.len() as u64, SUSPENSION);
+        let mut leader = Leader::new(nodes.len() as u64, OLDEST);
         assert_eq!(leader.run(200, nodes).await, log(expected), "case {number}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn below_its_feature_level_only_silence_counts() {
-    let mut leader = Leader::new(5, SUSPENSION - 1);
-    assert_eq!(
-        leader.run(200, &[Healthy, Nothing, OldIndex, Healthy, Healthy]).await,
-        log(&[(19, "down 2")])
-    );
+async fn before_the_level_is_raised_a_silent_node_is_declared_down_at_once() {
+    let mut leader = Leader::new(5, OLDEST - 1);
+    assert_eq!(leader.run(200, &[Healthy, Nothing, Healthy, Healthy, Healthy]).await, log(&[(19, "down 2")]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_resumes_even_if_it_returns_at_the_last_moment() {
-    let mut leader = Leader::new(3, SUSPENSION);
+    let mut leader = Leader::new(3, OLDEST);
     assert_eq!(leader.run(119, &[Healthy, Nothing, Healthy]).await, log(&[(19, "suspend 2 Silence")]));
     assert_eq!(leader.run(10, &[Healthy, Healthy, Unreachable(&[2])]).await, []);
     assert_eq!(leader.run(200, &[Healthy; 3]).await, log(&[(5, "resume 2")]));
@@ -150,21 +147,21 @@ async fn node_resumes_even_if_it_returns_at_the_last_moment() {
 
 #[tokio::test(start_paused = true)]
 async fn a_later_report_corrects_which_end_of_a_link_is_suspended() {
-    let mut leader = Leader::new(3, SUSPENSION);
+    let mut leader = Leader::new(3, OLDEST);
     let first = [Healthy, Healthy, Unreachable(&[2])];
     assert_eq!(leader.run(20, &first).await, log(&[(19, "suspend 3 Link")]));
     let both = [Unreachable(&[2]), Healthy, Unreachable(&[2])];
     assert_eq!(leader.run(90, &both).await, log(&[(0, "suspend 2 Link"), (6, "resume 3")]));
 
     // A node that cannot reach the leader either is no substitute.
-    let mut leader = Leader::new(3, SUSPENSION);
+    let mut leader = Leader::new(3, OLDEST);
     leader.run(20, &first).await;
     assert_eq!(leader.run(90, &[Unreachable(&[2, 3]), Healthy, Unreachable(&[2])]).await, []);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_obstacle_to_two_nodes_is_suspended_in_their_place() {
-    let mut leader = Leader::new(5, SUSPENSION);
+    let mut leader = Leader::new(5, OLDEST);
     let one = [Healthy, Unreachable(&[4]), Healthy, Healthy, Healthy];
     assert_eq!(leader.run(30, &one).await, log(&[(19, "suspend 4 Link")]));
     let two = [Healthy, Unreachable(&[4, 5]), Healthy, Healthy, Healthy];
@@ -174,7 +171,7 @@ async fn the_obstacle_to_two_nodes_is_suspended_in_their_place() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_down_counts_as_one_of_the_two() {
-    let mut leader = Leader::new(5, SUSPENSION);
+    let mut leader = Leader::new(5, OLDEST);
     let one = [Healthy, Unreachable(&[4]), Healthy, Healthy, Healthy];
     assert_eq!(leader.run(200, &one).await, log(&[(19, "suspend 4 Link"), (120, "down 4")]));
     let two = [Healthy, Unreachable(&[4, 5]), Healthy, Healthy, Healthy];
@@ -185,14 +182,14 @@ async fn a_node_that_is_down_counts_as_one_of_the_two() {
 
 #[tokio::test(start_paused = true)]
 async fn two_nodes_that_cannot_reach_each_other_replace_no_third() {
-    let mut leader = Leader::new(5, SUSPENSION);
+    let mut leader = Leader::new(5, OLDEST);
     let triangle = [Healthy, Unreachable(&[4, 5]), Healthy, Unreachable(&[5]), Healthy];
     assert_eq!(leader.run(110, &triangle).await, log(&[(19, "suspend 5 Link"), (20, "suspend 4 Link")]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_have_just_returned_replace_no_third() {
-    let mut leader = Leader::new(5, SUSPENSION);
+    let mut leader = Leader::new(5, OLDEST);
     leader.run(30, &[Healthy, Healthy, Healthy, Nothing, Nothing]).await;
     assert_eq!(leader.run(18, &[Healthy, Unreachable(&[4, 5]), Healthy, Healthy, Healthy]).await, []);
 }
@@ -214,7 +211,7 @@ async fn the_leader_hands_over_if_its_links_alone_keep_two_nodes_suspended() {
         ([both, both, both, Nothing, Nothing], None),
     ];
     for (number, (nodes, expected)) in table.into_iter().enumerate() {
-        let mut leader = Leader::new(5, SUSPENSION);
+        let mut leader = Leader::new(5, OLDEST);
         leader.run(30, &nodes).await;
         assert_eq!(leader.successor(), expected, "case {number}");
     }
@@ -223,7 +220,7 @@ async fn the_leader_hands_over_if_its_links_alone_keep_two_nodes_suspended() {
 #[tokio::test(start_paused = true)]
 async fn the_leader_keeps_leading_while_a_partition_heals() {
     let (both, lost) = (ProbedBy(&[4, 5]), Unreachable(&[4, 5]));
-    let mut leader = Leader::new(5, SUSPENSION);
+    let mut leader = Leader::new(5, OLDEST);
     leader.run(30, &[lost, lost, lost, Nothing, Nothing]).await;
     let partly_healed = [lost, both, both, Nothing, Nothing];
     leader.run(18, &partly_healed).await;
@@ -234,7 +231,7 @@ async fn the_leader_keeps_leading_while_a_partition_heals() {
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_does_not_hand_over_to_a_node_that_would_yield() {
-    let mut leader = Leader::new(5, SUSPENSION);
+    let mut leader = Leader::new(5, OLDEST);
     leader.run(30, &[Unreachable(&[4, 5]), Healthy, Healthy, Healthy, Healthy]).await;
     let damaged = Node { damaged: true, ..leader.control.node(2).unwrap().clone() };
     leader.control.apply(&Command::NodeUp(NodeUp { node: Some(damaged) }).into());
@@ -243,7 +240,7 @@ async fn the_leader_does_not_hand_over_to_a_node_that_would_yield() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_of_the_leader_is_not_blamed_on_others() {
-    let mut leader = Leader::new(3, SUSPENSION);
+    let mut leader = Leader::new(3, OLDEST);
     leader.run(10, &[Healthy; 3]).await;
     tokio::time::advance(Duration::from_secs(60)).await;
     assert_eq!(leader.run(30, &[Healthy, Nothing, Healthy]).await, log(&[(18, "suspend 2 Silence")]));
@@ -251,7 +248,7 @@ async fn pause_of_the_leader_is_not_blamed_on_others() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_is_down_recovers_only_when_its_link_does() {
-    let mut leader = Leader::new(3, SUSPENSION);
+    let mut leader = Leader::new(3, OLDEST);
     leader.run(200, &[Healthy, Unreachable(&[3]), Healthy]).await;
     assert!(!leader.control.node(3).unwrap().up && !leader.detector.has_recovered(3, 2));
     leader.run(6, &[Healthy; 3]).await;
@@ -267,7 +264,7 @@ async fn the_leader_hands_over_only_if_most_nodes_answer_it_but_cannot_reach_it(
         ([Stalled, Nothing, Nothing], &[2, 3], None),
     ];
     for (nodes, responding, expected) in table {
-        let mut leader = Leader::new(3, SUSPENSION);
+        let mut leader = Leader::new(3, OLDEST);
         let successor =
             |it: &Leader| it.detector.successor(&it.control, |_| true, |id| responding.contains(&id));
         leader.run(18, &nodes).await;

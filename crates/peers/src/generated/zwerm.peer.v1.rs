@@ -154,10 +154,9 @@ pub mod relay_request {
         Websocket = 2,
         /// Lists the connected sockets.
         Sockets = 3,
-        /// From level 4: a large request or response of the client is making progress. There is no response.
+        /// A large request or response of the client is making progress. There is no response.
         Activity = 4,
-        /// Reports the progress of a command that is about to be published, until the caller closes the stream. From feature
-        /// level 4 on.
+        /// Reports the progress of a command that is about to be published, until the caller closes the stream.
         Command = 5,
     }
     impl Kind {
@@ -232,10 +231,10 @@ pub struct MovedSocket {
     /// When the socket connected, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "9")]
     pub since_ms: u64,
-    /// From level 4: the fingerprint of the credentials that its password matched, or 0. Older nodes ignore it.
+    /// The fingerprint of the credentials that its password matched, or 0.
     #[prost(fixed64, tag = "14")]
     pub credentials: u64,
-    /// From level 4: true if `token` is the response of the authentication service. Older nodes ignore it.
+    /// True if `token` is the response of the authentication service.
     #[prost(bool, tag = "15")]
     pub by_service: bool,
 }
@@ -315,16 +314,15 @@ pub struct NodeInfo {
     /// Set only in the response to Hello.
     #[prost(message, optional, tag = "22")]
     pub progress: ::core::option::Option<SyncProgress>,
-    /// The availability zone, or empty. It is always reported, and replicated from feature level 4 on.
+    /// The availability zone, or empty.
     #[prost(string, tag = "23")]
     pub zone: ::prost::alloc::string::String,
-    /// A `zwerm.records.v1.MemoryState`. From feature level 7 on.
+    /// A `zwerm.records.v1.MemoryState`.
     #[prost(int32, tag = "24")]
     pub memory: i32,
 }
 /// How far the Raft logs of two nodes are synced, counted in journal frames. A node that is behind what it reported
-/// earlier was rolled back; see crates/control/src/rollback.rs. Versions before feature level 4 neither send nor read
-/// it.
+/// earlier was rolled back; see crates/control/src/rollback.rs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SyncProgress {
     /// The sender's count at startup, and its synced count now. 0 if its storage format does not count frames.
@@ -369,7 +367,7 @@ pub struct JoinRequest {
     /// True if a member that is not the leader forwarded the request. It is not forwarded again.
     #[prost(bool, tag = "3")]
     pub forwarded: bool,
-    /// As in zwerm.records.v1.Join. From feature level 4 on.
+    /// As in zwerm.records.v1.Join.
     #[prost(bool, tag = "4")]
     pub rebuild: bool,
     #[prost(uint64, tag = "5")]
@@ -411,10 +409,10 @@ pub struct RaftCall {
     #[prost(message, optional, tag = "5")]
     pub progress: ::core::option::Option<SyncProgress>,
     /// Only on the Batches stream: if not 0, the batch can wait for those of other nodes, and the caller sends one every
-    /// this many milliseconds. From feature level 4 on.
+    /// this many milliseconds.
     #[prost(uint32, tag = "6")]
     pub pace_ms: u32,
-    /// Only on the Raft and Batches streams. From feature level 7 on.
+    /// Only on the Raft and Batches streams.
     #[prost(message, optional, tag = "7")]
     pub cached: ::core::option::Option<CachedPart>,
 }
@@ -453,7 +451,7 @@ pub struct RaftReply {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
-    /// From level 4, it is absent in a report, which renews no lease and counts for the node of the stream's last grant.
+    /// It is absent in a report, which renews no lease and counts for the node of the stream's last grant.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<NodeInfo>,
     /// Increases with each heartbeat of a stream. The grant echoes it.
@@ -462,10 +460,10 @@ pub struct Heartbeat {
     /// The index of the last control group entry that the node has applied.
     #[prost(uint64, tag = "3")]
     pub applied: u64,
-    /// From level 4: the node waits until all nodes have applied this index, and wants announcements until then.
+    /// The node waits until all nodes have applied this index, and wants announcements until then.
     #[prost(uint64, tag = "4")]
     pub awaited: u64,
-    /// From level 5: what the node observes. It is absent in a report, and while there is nothing to say.
+    /// What the node observes. It is absent in a report, and while there is nothing to say.
     #[prost(message, optional, tag = "5")]
     pub condition: ::core::option::Option<NodeCondition>,
 }
@@ -484,7 +482,7 @@ pub struct NodeCondition {
     /// The peers whose address refuses connections.
     #[prost(uint64, repeated, tag = "4")]
     pub refused: ::prost::alloc::vec::Vec<u64>,
-    /// From level 7: the peers that have just sent it a probe although they are suspended or down.
+    /// The peers that have just sent it a probe although they are suspended or down.
     #[prost(uint64, repeated, tag = "5")]
     pub inactive_probers: ::prost::alloc::vec::Vec<u64>,
 }
@@ -500,7 +498,7 @@ pub struct ProbeReply {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Grant {
-    /// From level 4, it is 0 in an announcement, which has only `min_applied_index`.
+    /// It is 0 in an announcement, which has only `min_applied_index`.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     /// The lease duration in milliseconds, measured from when the heartbeat was sent.
@@ -509,7 +507,7 @@ pub struct Grant {
     /// Every node that is up has applied the control log up to this index; 0 means unknown.
     #[prost(uint64, tag = "3")]
     pub min_applied_index: u64,
-    /// The cluster time in milliseconds since the Unix epoch; 0 if not sent, as before feature level 3.
+    /// The cluster time in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub now_ms: u64,
 }
@@ -740,7 +738,7 @@ pub struct DeliverRequest {
     /// The maximum number of messages. 0 cancels the request with this ID.
     #[prost(uint32, tag = "6")]
     pub max: u32,
-    /// From level 6: if it is not 0, the caller reads the stream whose session has this number, and `epoch` is ignored.
+    /// If it is not 0, the caller reads the stream whose session has this number, and `epoch` is ignored.
     #[prost(uint64, tag = "7")]
     pub session: u64,
 }
@@ -762,7 +760,7 @@ pub struct QueueEntry {
     /// Encoded zwerm.records.v1.Message.
     #[prost(bytes = "bytes", tag = "2")]
     pub message: ::prost::bytes::Bytes,
-    /// The QoS to deliver with. 0 needs level 7.
+    /// The QoS to deliver with.
     #[prost(uint32, tag = "3")]
     pub qos: u32,
     #[prost(bool, tag = "4")]
@@ -1177,7 +1175,6 @@ pub mod peer_client {
             self.inner.unary(req, path, codec).await
         }
         /// Proposes shard batches over one stream instead of one call each. The payloads are a ShardBatch and a ProposeReply.
-        /// From feature level 3 on.
         pub async fn batches(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
@@ -1202,8 +1199,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Batches"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply. From
-        /// feature level 4 on.
+        /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply.
         pub async fn proposals(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
@@ -1253,7 +1249,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns when the caller has received everything that is in the callee's lane to it. From feature level 7 on.
+        /// Returns when the caller has received everything that is in the callee's lane to it.
         pub async fn flush(
             &mut self,
             request: impl tonic::IntoRequest<super::FlushRequest>,
@@ -1273,29 +1269,7 @@ pub mod peer_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns, for shards that the callee leads, the log index that a replica must have applied to serve a linearizable
-        /// read.
-        pub async fn read_index(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReadIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadIndexReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/ReadIndex",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndex"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Like ReadIndex, over one stream. The payloads are a ReadIndexRequest and a ReadIndexReply. From feature level 4 on.
+        /// read. The payloads are a ReadIndexRequest and a ReadIndexReply.
         pub async fn read_indices(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
@@ -1346,7 +1320,7 @@ pub mod peer_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Looks up the retained messages for a batch of filters, linearizably, in shards that the callee leads. The payloads
-        /// are a LookupRequest and a LookupReply. From feature level 4 on.
+        /// are a LookupRequest and a LookupReply.
         pub async fn lookups(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
@@ -1437,7 +1411,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Kick"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tests the link to the callee, and asks whether it holds a lease. From feature level 5 on.
+        /// Tests the link to the callee, and asks whether it holds a lease.
         pub async fn probe(
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeRequest>,
@@ -1481,8 +1455,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Backup"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Relays a Socket.IO request to the gateway that has the client's connection, or lists that gateway's sockets. From
-        /// feature level 3 on.
+        /// Relays a Socket.IO request to the gateway that has the client's connection, or lists that gateway's sockets.
         pub async fn relay(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RelayPiece>,
@@ -1504,8 +1477,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Relay"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Answers a query of the admin API from the callee's own state. It writes to no log, so it needs no feature level: a
-        /// callee that does not implement it is reported as running an older version.
+        /// Answers a query of the admin API from the callee's own state. It writes to no log, so it needs no feature level.
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRequest>,
@@ -1596,7 +1568,6 @@ pub mod peer_server {
             + std::marker::Send
             + 'static;
         /// Proposes shard batches over one stream instead of one call each. The payloads are a ShardBatch and a ProposeReply.
-        /// From feature level 3 on.
         async fn batches(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
@@ -1607,8 +1578,7 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply. From
-        /// feature level 4 on.
+        /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply.
         async fn proposals(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
@@ -1624,24 +1594,19 @@ pub mod peer_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::ForwardBatch>>,
         ) -> std::result::Result<tonic::Response<Self::ForwardStream>, tonic::Status>;
-        /// Returns when the caller has received everything that is in the callee's lane to it. From feature level 7 on.
+        /// Returns when the caller has received everything that is in the callee's lane to it.
         async fn flush(
             &self,
             request: tonic::Request<super::FlushRequest>,
         ) -> std::result::Result<tonic::Response<super::FlushReply>, tonic::Status>;
-        /// Returns, for shards that the callee leads, the log index that a replica must have applied to serve a linearizable
-        /// read.
-        async fn read_index(
-            &self,
-            request: tonic::Request<super::ReadIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadIndexReply>, tonic::Status>;
         /// Server streaming response type for the ReadIndices method.
         type ReadIndicesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RaftReply, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// Like ReadIndex, over one stream. The payloads are a ReadIndexRequest and a ReadIndexReply. From feature level 4 on.
+        /// Returns, for shards that the callee leads, the log index that a replica must have applied to serve a linearizable
+        /// read. The payloads are a ReadIndexRequest and a ReadIndexReply.
         async fn read_indices(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
@@ -1667,7 +1632,7 @@ pub mod peer_server {
             + std::marker::Send
             + 'static;
         /// Looks up the retained messages for a batch of filters, linearizably, in shards that the callee leads. The payloads
-        /// are a LookupRequest and a LookupReply. From feature level 4 on.
+        /// are a LookupRequest and a LookupReply.
         async fn lookups(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
@@ -1694,7 +1659,7 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::KickRequest>,
         ) -> std::result::Result<tonic::Response<super::KickReply>, tonic::Status>;
-        /// Tests the link to the callee, and asks whether it holds a lease. From feature level 5 on.
+        /// Tests the link to the callee, and asks whether it holds a lease.
         async fn probe(
             &self,
             request: tonic::Request<super::ProbeRequest>,
@@ -1717,8 +1682,7 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// Relays a Socket.IO request to the gateway that has the client's connection, or lists that gateway's sockets. From
-        /// feature level 3 on.
+        /// Relays a Socket.IO request to the gateway that has the client's connection, or lists that gateway's sockets.
         async fn relay(
             &self,
             request: tonic::Request<tonic::Streaming<super::RelayPiece>>,
@@ -1729,8 +1693,7 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// Answers a query of the admin API from the callee's own state. It writes to no log, so it needs no feature level: a
-        /// callee that does not implement it is reported as running an older version.
+        /// Answers a query of the admin API from the callee's own state. It writes to no log, so it needs no feature level.
         async fn inspect(
             &self,
             request: tonic::Request<super::InspectRequest>,
@@ -2234,49 +2197,6 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FlushSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/zwerm.peer.v1.Peer/ReadIndex" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadIndexSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ReadIndexRequest>
-                    for ReadIndexSvc<T> {
-                        type Response = super::ReadIndexReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadIndexRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::read_index(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadIndexSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

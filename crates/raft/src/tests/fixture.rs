@@ -131,9 +131,9 @@ impl Disk {
                     queues: queues.clone(),
                     watermark: None,
                 };
-                Stores::open(state.clone(), files, config, true)
+                Stores::open(state.clone(), files, config)
             }
-            Self::Sled(dir) => Stores::open_dir(dir.path(), 8 << 20, SyncMode::Fsync, 7, |_| Ok(true)),
+            Self::Sled(dir) => Stores::open_dir(dir.path(), 8 << 20, SyncMode::Fsync, 7),
         }
     }
 }

@@ -36,16 +36,15 @@ pub struct Node {
     /// The newest feature level that the node last reported to support; 0 means 1.
     #[prost(uint32, tag = "20")]
     pub newest_level: u32,
-    /// Some of its stored data is unreadable, and it waits to be rebuilt. From feature level 4 on.
+    /// Some of its stored data is unreadable, and it waits to be rebuilt.
     #[prost(bool, tag = "21")]
     pub damaged: bool,
-    /// Its volume is below the limit of free space. From feature level 4 on.
+    /// Its volume is below the limit of free space.
     #[prost(bool, tag = "22")]
     pub full: bool,
-    /// The availability zone, or empty if the node has none. From feature level 4 on.
+    /// The availability zone, or empty if the node has none.
     #[prost(string, tag = "23")]
     pub zone: ::prost::alloc::string::String,
-    /// From feature level 7 on.
     #[prost(enumeration = "MemoryState", tag = "24")]
     pub memory: i32,
 }
@@ -99,31 +98,31 @@ pub mod control_command {
         /// Completes the move of a shard.
         #[prost(message, tag = "11")]
         Moved(super::Moved),
-        /// From level 2: raises the cluster's feature level.
+        /// Raises the cluster's feature level.
         #[prost(message, tag = "20")]
         RaiseLevel(super::RaiseLevel),
-        /// From level 2: changes the replication factor.
+        /// Changes the replication factor.
         #[prost(message, tag = "21")]
         SetReplicas(super::SetReplicas),
-        /// From level 3: changes the access policy.
+        /// Changes the access policy.
         #[prost(message, tag = "22")]
         SetAccess(super::SetAccess),
-        /// From level 4: changes the API tokens or the dashboard sessions.
+        /// Changes the API tokens or the dashboard sessions.
         #[prost(message, tag = "23")]
         SetCredentials(super::SetCredentials),
-        /// From level 4: changes a connector, or what a node reports about the connectors.
+        /// Changes a connector, or what a node reports about the connectors.
         #[prost(message, tag = "24")]
         SetConnector(super::SetConnector),
-        /// From level 4: the route changes of several nodes and shards.
+        /// The route changes of several nodes and shards.
         #[prost(message, tag = "30")]
         RouteBatch(super::RouteBatch),
-        /// From level 5: a node stops serving, but keeps its clients.
+        /// A node stops serving, but keeps its clients.
         #[prost(message, tag = "31")]
         Suspend(super::Suspend),
-        /// From level 5: a suspended node may serve again.
+        /// A suspended node may serve again.
         #[prost(message, tag = "32")]
         Resume(super::Resume),
-        /// From level 5: a client of a suspended node was taken over.
+        /// A client of a suspended node was taken over.
         #[prost(message, tag = "33")]
         DeferKick(super::DeferKick),
     }
@@ -143,7 +142,7 @@ pub struct Bootstrap {
     /// The initial placement of each shard.
     #[prost(message, repeated, tag = "4")]
     pub placement: ::prost::alloc::vec::Vec<Placement>,
-    /// From level 2: the replication factor; 0 means 3.
+    /// The replication factor; 0 means 3.
     #[prost(uint32, tag = "5")]
     pub replicas: u32,
     /// The initial feature level, which all initial members support; 0 means 1.
@@ -168,7 +167,7 @@ pub struct Placement {
     /// True if the voters have ever differed from those that the cluster was formed with.
     #[prost(bool, tag = "5")]
     pub moved: bool,
-    /// From level 7: `Moved.voters_index` of the last completed move.
+    /// `Moved.voters_index` of the last completed move.
     #[prost(uint64, tag = "6")]
     pub voters_index: u64,
 }
@@ -180,7 +179,7 @@ pub struct Join {
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
     /// The member that it replaces still has its damaged data, and discards it only if this is applied. Ignored unless every shard
-    /// of that member has a healthy majority without it. From feature level 4 on.
+    /// of that member has a healthy majority without it.
     #[prost(bool, tag = "2")]
     pub rebuild: bool,
     /// With `rebuild`: the ID of that member, or 0 if only its name is known. It may be up if it is `damaged`.
@@ -228,7 +227,7 @@ pub struct Moved {
     /// The placement version that the move belongs to.
     #[prost(uint64, tag = "2")]
     pub base: u64,
-    /// From level 7: the index of a membership entry with the new voters in the shard's log. All of them have it.
+    /// The index of a membership entry with the new voters in the shard's log. All of them have it.
     #[prost(uint64, tag = "3")]
     pub voters_index: u64,
 }
@@ -355,11 +354,11 @@ pub struct Routes {
     /// The changed routes, or all routes if `full` is set.
     #[prost(message, repeated, tag = "5")]
     pub set: ::prost::alloc::vec::Vec<Route>,
-    /// From level 4: the changes to routes that have a compact form. The command is then rejected if `set` has such a route.
+    /// The changes to routes that have a compact form. The command is then rejected if `set` has such a route.
     #[prost(message, optional, tag = "6")]
     pub compact: ::core::option::Option<CompactChanges>,
 }
-/// From level 4: changes to the compact routes of one destination. A route takes 10 bytes, which are the hash and the
+/// Changes to the compact routes of one destination. A route takes 10 bytes, which are the hash and the
 /// shape of its filter (`crates/routing/src/shape.rs`). It is listed once for each filter, even if their hashes collide.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactChanges {
@@ -383,7 +382,7 @@ pub struct Route {
     /// 0 messages are then sent to the node; the others arrive through the sessions' shards.
     #[prost(bool, tag = "3")]
     pub only_qos0: bool,
-    /// From level 4: the members of a shared subscription that are connected to the node. Empty if there are too many to list.
+    /// The members of a shared subscription that are connected to the node. Empty if there are too many to list.
     #[prost(message, repeated, tag = "4")]
     pub connected: ::prost::alloc::vec::Vec<ConnectedMember>,
 }
@@ -420,7 +419,7 @@ pub struct ShardRoutes {
     /// The changed routes.
     #[prost(message, repeated, tag = "5")]
     pub set: ::prost::alloc::vec::Vec<ShardRoute>,
-    /// From level 4: the changes to routes that have a compact form. The command is then rejected if `set` has such a route.
+    /// The changes to routes that have a compact form. The command is then rejected if `set` has such a route.
     #[prost(message, optional, tag = "6")]
     pub compact: ::core::option::Option<CompactChanges>,
 }
@@ -439,7 +438,7 @@ pub struct ShardRoute {
     /// For a shared subscription: the number of members whose clients are connected.
     #[prost(uint32, tag = "4")]
     pub online: u32,
-    /// From level 4: at least one of the subscriptions also queues QoS 0 messages.
+    /// At least one of the subscriptions also queues QoS 0 messages.
     #[prost(bool, tag = "5")]
     pub queues_qos0: bool,
 }
@@ -539,7 +538,7 @@ pub struct AccessSettings {
     /// If true, client IDs are not bound to users.
     #[prost(bool, tag = "3")]
     pub free_client_ids: bool,
-    /// From level 4: if true, user names must be authenticated even while there are no users.
+    /// If true, user names must be authenticated even while there are no users.
     #[prost(bool, tag = "4")]
     pub refuses_unverified_names: bool,
 }
@@ -556,10 +555,10 @@ pub struct AccessRole {
     /// In snapshots: true if the role comes from the policy file.
     #[prost(bool, tag = "3")]
     pub of_file: bool,
-    /// The template of the mount point, or empty if there is none. Feature level 5.
+    /// The template of the mount point, or empty if there is none.
     #[prost(string, tag = "4")]
     pub mount_point: ::prost::alloc::string::String,
-    /// The limits as an inline TOML table, or empty if there are none. Feature level 5.
+    /// The limits as an inline TOML table, or empty if there are none.
     #[prost(string, tag = "5")]
     pub limits: ::prost::alloc::string::String,
 }
@@ -737,7 +736,7 @@ pub mod set_connector {
         /// Replaces the report of a node.
         #[prost(message, tag = "7")]
         Report(super::ConnectorReport),
-        /// Replaces what the connector remembers across restarts (level 6).
+        /// Replaces what the connector remembers across restarts.
         #[prost(message, tag = "10")]
         Checkpoint(super::SaveCheckpoint),
     }
@@ -751,7 +750,7 @@ pub struct PutConnector {
     /// The number of workers, as in the settings.
     #[prost(uint32, tag = "2")]
     pub workers: u32,
-    /// Set if it is a stream. An existing connector cannot become one, or stop being one. From level 6.
+    /// Set if it is a stream. An existing connector cannot become one, or stop being one.
     #[prost(message, optional, tag = "3")]
     pub stream: ::core::option::Option<StreamSettings>,
 }
@@ -863,11 +862,11 @@ pub struct Connector {
     /// The incarnation of that node.
     #[prost(uint64, tag = "10")]
     pub cleaner_incarnation: u64,
-    /// What its worker remembers across restarts, in a format of its own. Empty at first; absent if the connector was created below
-    /// level 6 and has saved nothing since.
+    /// What its worker remembers across restarts, in a format of its own. Empty at first; absent if the connector predates
+    /// checkpoints and has saved nothing since.
     #[prost(string, optional, tag = "11")]
     pub checkpoint: ::core::option::Option<::prost::alloc::string::String>,
-    /// Set if it is a stream. From level 6.
+    /// Set if it is a stream.
     #[prost(message, optional, tag = "12")]
     pub stream: ::core::option::Option<StreamSettings>,
 }
@@ -1002,43 +1001,43 @@ pub mod shard_command {
         /// Records where an outbox entry goes for each shared subscription.
         #[prost(message, tag = "20")]
         Pick(super::Pick),
-        /// From level 4: drops the oldest messages of a queue to free disk space.
+        /// Drops the oldest messages of a queue to free disk space.
         #[prost(message, tag = "21")]
         Trim(super::Trim),
-        /// From level 4: moves unsent messages of a shared subscription to other members.
+        /// Moves unsent messages of a shared subscription to other members.
         #[prost(message, tag = "22")]
         Reassign(super::Reassign),
-        /// From level 4: shortens the expiry of existing sessions.
+        /// Shortens the expiry of existing sessions.
         #[prost(message, tag = "25")]
         LimitExpiry(super::LimitExpiry),
-        /// From level 4: users were deleted, so other users may take their client IDs.
+        /// Users were deleted, so other users may take their client IDs.
         #[prost(message, tag = "30")]
         Disown(super::Disown),
-        /// From level 5: lists positions of a queue.
+        /// Lists positions of a queue.
         #[prost(message, tag = "31")]
         ListQueued(super::ListQueued),
-        /// From level 5: removes messages from a queue, whichever node owns it.
+        /// Removes messages from a queue, whichever node owns it.
         #[prost(message, tag = "32")]
         RemoveQueued(super::RemoveQueued),
-        /// From level 5: starts counting the messages that a queue drops.
+        /// Starts counting the messages that a queue drops.
         #[prost(message, tag = "33")]
         CountDrops(super::CountDrops),
-        /// From level 6: outbox entries were published out of order.
+        /// Outbox entries were published out of order.
         #[prost(message, tag = "34")]
         OutboxProgress(super::OutboxProgress),
-        /// From level 6: asks whether outbox entries were published.
+        /// Asks whether outbox entries were published.
         #[prost(message, tag = "35")]
         CheckOutbox(super::CheckOutbox),
-        /// From level 6: removes subscriptions of a session whose client is offline. The epoch is ignored.
+        /// Removes subscriptions of a session whose client is offline. The epoch is ignored.
         #[prost(message, tag = "36")]
         UnsubscribeOffline(super::Unsubscribe),
-        /// From level 6: deletes delayed messages that are not published yet.
+        /// Deletes delayed messages that are not published yet.
         #[prost(message, tag = "37")]
         CancelDelayed(super::CancelDelayed),
-        /// From level 6: removes the oldest messages of a stream.
+        /// Removes the oldest messages of a stream.
         #[prost(message, tag = "38")]
         TrimStream(super::TrimStream),
-        /// From level 6: fixes the nodes and shards that an outbox entry is sent to.
+        /// Fixes the nodes and shards that an outbox entry is sent to.
         #[prost(message, tag = "39")]
         PinRoute(super::PinRoute),
     }
@@ -1064,7 +1063,7 @@ pub struct ShardBatch {
     /// its replica of the group.
     #[prost(uint32, tag = "5")]
     pub level: u32,
-    /// From level 7, set by the leader: a message that enters a stream is dated no earlier than the stream's newest one.
+    /// The leader sets it. A message that enters a stream is dated no earlier than the stream's newest one.
     #[prost(bool, tag = "6")]
     pub orders_streams: bool,
 }
@@ -1104,46 +1103,46 @@ pub struct Claim {
     #[prost(message, optional, tag = "9")]
     pub queue: ::core::option::Option<QueueLimit>,
     /// If true, the claim has no effect while the client has a connection, or while the will of its previous connection is
-    /// unpublished; see `Claimed.waits`. From level 3.
+    /// unpublished; see `Claimed.waits`.
     #[prost(bool, tag = "10")]
     pub wait_for_previous: bool,
     /// With `wait_for_previous`: the connection with this epoch has closed, even if the shard has not recorded that.
     #[prost(uint64, tag = "11")]
     pub ended: u64,
     /// The user, as the first 8 bytes (little-endian) of the SHA-256 of the user name; 0 means none. The claim is ignored
-    /// if the client ID belongs to another user. From level 3.
+    /// if the client ID belongs to another user.
     #[prost(fixed64, tag = "12")]
     pub user: u64,
-    /// If true, client IDs are not bound to users, so the claim succeeds regardless of the previous user. From level 3.
+    /// If true, client IDs are not bound to users, so the claim succeeds regardless of the previous user.
     #[prost(bool, tag = "13")]
     pub ignore_owner: bool,
-    /// If true, the claim only resumes a persistent session. Without one it is rejected with NO_SESSION. From level 3.
+    /// If true, the claim only resumes a persistent session. Without one it is rejected with NO_SESSION.
     #[prost(bool, tag = "14")]
     pub continues: bool,
-    /// From level 4: an encoded `Presence` if the claim produces presence events, and otherwise empty. It is not a message
+    /// An encoded `Presence` if the claim produces presence events, and otherwise empty. It is not a message
     /// field, because that would enlarge every decoded command, including those that queue messages.
     #[prost(bytes = "bytes", tag = "20")]
     pub presence: ::prost::bytes::Bytes,
-    /// From level 4: the connection is part of the broker, and produces no presence events of its own.
+    /// The connection is part of the broker, and produces no presence events of its own.
     #[prost(bool, tag = "21")]
     pub silent: bool,
-    /// From level 6: the earliest time at which the CONNECT may have arrived; 0 means unknown. A late claim is rejected with
+    /// The earliest time at which the CONNECT may have arrived; 0 means unknown. A late claim is rejected with
     /// STALE_EPOCH if an accepted CONNECT of the client may be newer.
     #[prost(uint64, tag = "22")]
     pub arrived_ms: u64,
-    /// From level 6: the maximum number of QoS 2 messages that the owner sends before the shard has recorded their PUBREC;
+    /// The maximum number of QoS 2 messages that the owner sends before the shard has recorded their PUBREC;
     /// 0 means unknown.
     #[prost(uint32, tag = "23")]
     pub qos2_window: u32,
-    /// From level 6: how much later than `arrived_ms` the CONNECT may have arrived. It is 0 if the client has closed the
+    /// How much later than `arrived_ms` the CONNECT may have arrived. It is 0 if the client has closed the
     /// connection, which must not cause the rejection of its retry.
     #[prost(uint32, tag = "24")]
     pub uncertainty_ms: u32,
-    /// Like `continues`, but Clean Start may replace the session. From level 7.
+    /// Like `continues`, but Clean Start may replace the session.
     #[prost(bool, tag = "25")]
     pub requires_session: bool,
 }
-/// From level 4: asks for the presence events of a command, and provides their details. Unknown values are empty.
+/// Asks for the presence events of a command, and provides their details. Unknown values are empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Presence {
     /// The name of the node that has the connection.
@@ -1198,7 +1197,7 @@ pub struct Claimed {
     /// pending will is published.
     #[prost(bool, tag = "6")]
     pub waits: bool,
-    /// From level 4: true if the connection has a `connected` event, so that its release must give a reason.
+    /// True if the connection has a `connected` event, so that its release must give a reason.
     #[prost(bool, tag = "10")]
     pub announced: bool,
     /// If the claim has `arrived_ms`: for each topic, the last outbox entry that the client's next messages must follow.
@@ -1233,7 +1232,7 @@ pub struct Resumed {
     /// For the session of a connector: the epoch of the claim that created it. Otherwise 0.
     #[prost(uint64, tag = "5")]
     pub number: u64,
-    /// The last position with a message, or 0 if there is none or the shard's leader predates level 7.
+    /// The last position with a message, or 0 if there is none.
     #[prost(uint64, tag = "6")]
     pub queue_end: u64,
 }
@@ -1259,14 +1258,13 @@ pub struct Subscription {
     /// none.
     #[prost(uint64, tag = "6")]
     pub since: u64,
-    /// True if every matching topic identifies this shard, so no route is needed. Never set for shared subscriptions. From
-    /// feature level 3 on.
+    /// True if every matching topic identifies this shard, so no route is needed. Never set for shared subscriptions.
     #[prost(bool, tag = "7")]
     pub implied: bool,
-    /// From level 4: QoS 0 messages are queued too, if `qos` is 1 or 2 or `is_kept` is set.
+    /// QoS 0 messages are queued too, if `qos` is 1 or 2 or `is_kept` is set.
     #[prost(bool, tag = "8")]
     pub queues_qos0: bool,
-    /// From level 7: its messages are queued although `qos` is 0, until the connection ends.
+    /// Its messages are queued although `qos` is 0, until the connection ends.
     #[prost(bool, tag = "9")]
     pub is_kept: bool,
 }
@@ -1287,7 +1285,7 @@ pub struct Subscribe {
     /// messages, so that an older value is never queued after a newer one.
     #[prost(bool, tag = "4")]
     pub replay: bool,
-    /// From level 7: only `is_kept` and `queues_qos0` are applied, and only to existing subscriptions with QoS 0.
+    /// Only `is_kept` and `queues_qos0` are applied, and only to existing subscriptions with QoS 0.
     #[prost(bool, tag = "5")]
     pub only_keeps: bool,
 }
@@ -1347,7 +1345,7 @@ pub struct Origin {
 /// Queues a message for all persistent sessions of the shard that subscribe to it with QoS 1 or 2.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Enqueue {
-    /// The message. QoS 0 needs level 4, and is queued only for subscriptions with `queues_qos0`.
+    /// The message. QoS 0 is queued only for subscriptions with `queues_qos0`.
     #[prost(message, optional, tag = "1")]
     pub message: ::core::option::Option<Message>,
     /// If true, sessions with non-shared subscriptions get the message.
@@ -1359,14 +1357,14 @@ pub struct Enqueue {
     /// Set if the message comes from a shard's outbox.
     #[prost(message, optional, tag = "4")]
     pub origin: ::core::option::Option<Origin>,
-    /// From level 4: for each of `groups`, the ID of the member that was chosen. If no connected member has that ID, it is the key
+    /// For each of `groups`, the ID of the member that was chosen. If no connected member has that ID, it is the key
     /// by which one is chosen. With 0, or without an entry, the shortest queue gets the message.
     #[prost(fixed64, repeated, tag = "5")]
     pub members: ::prost::alloc::vec::Vec<u64>,
-    /// From level 4: the message was accepted for another member before, so a full queue takes it without dropping anything.
+    /// The message was accepted for another member before, so a full queue takes it without dropping anything.
     #[prost(bool, tag = "6")]
     pub redispatched: bool,
-    /// From level 6: the incarnation of the proposing node that routed the message, or 0. If it is dead, the command is rejected.
+    /// The incarnation of the proposing node that routed the message, or 0. If it is dead, the command is rejected.
     #[prost(uint64, tag = "7")]
     pub incarnation: u64,
 }
@@ -1503,7 +1501,7 @@ pub struct Release {
     /// If set, replaces the payload of the will.
     #[prost(bytes = "bytes", optional, tag = "6")]
     pub will_payload: ::core::option::Option<::prost::bytes::Bytes>,
-    /// From level 4: set if the release produces a presence event.
+    /// Set if the release produces a presence event.
     #[prost(message, optional, tag = "7")]
     pub presence: ::core::option::Option<Presence>,
 }
@@ -1516,7 +1514,7 @@ pub struct OwnerLost {
     /// The incarnation that is dead.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// From level 4: set if the connections produce presence events.
+    /// Set if the connections produce presence events.
     #[prost(message, optional, tag = "3")]
     pub presence: ::core::option::Option<Presence>,
 }
@@ -1561,21 +1559,21 @@ pub struct Message {
     #[prost(uint64, tag = "8")]
     pub publisher_epoch: u64,
     /// For a retained message: a version assigned by its shard, greater for newer messages. 0 is older than any other
-    /// version. From level 3.
+    /// version.
     #[prost(uint64, tag = "9")]
     pub version: u64,
-    /// For a queued or retained message: when its shard stored it; 0 means not recorded. From level 4.
+    /// For a queued or retained message: when its shard stored it; 0 means not recorded.
     #[prost(uint64, tag = "10")]
     pub received_ms: u64,
-    /// The user name of the publisher; empty if it has none or if it is not recorded. From level 4.
+    /// The user name of the publisher; empty if it has none or if it is not recorded.
     #[prost(string, tag = "11")]
     pub user: ::prost::alloc::string::String,
     /// Set if the message was moved from another queue of a connector. It keeps its `received_ms`, and a full queue rejects
-    /// it with `LIMIT` instead of dropping a message. From level 5.
+    /// it with `LIMIT` instead of dropping a message.
     #[prost(message, optional, boxed, tag = "12")]
     pub moved: ::core::option::Option<::prost::alloc::boxed::Box<Relocation>>,
     /// For a queued message: true if it is retained, and the previous value of its topic may still be on its way to the
-    /// session's mailbox. From level 7.
+    /// session's mailbox.
     #[prost(bool, tag = "13")]
     pub follows_mailbox: bool,
 }
@@ -1616,7 +1614,7 @@ pub struct Properties {
     /// The user properties, in order. Names may repeat.
     #[prost(message, repeated, tag = "5")]
     pub user: ::prost::alloc::vec::Vec<UserProperty>,
-    /// Whether the properties count toward the limits of queues. The leader sets it, so that all replicas agree. From level 6.
+    /// Whether the properties count toward the limits of queues. The leader sets it, so that all replicas agree.
     #[prost(bool, tag = "6")]
     pub is_counted: bool,
 }
@@ -1646,14 +1644,13 @@ pub struct Retain {
     #[prost(uint64, tag = "7")]
     pub incarnation: u64,
     /// If true, the publisher of the superseded message is recorded, and this write is ignored if it arrives late from an
-    /// older connection of a recorded publisher. From level 3.
+    /// older connection of a recorded publisher.
     #[prost(bool, tag = "8")]
     pub track_superseded: bool,
     /// If true, the message is stored out of line under a number, like queued messages, and the state omits its payload.
-    /// From level 3.
     #[prost(bool, tag = "9")]
     pub out_of_line: bool,
-    /// If not 0, a lower limit on the number of such recorded publishers in the shard. From level 7.
+    /// If not 0, a lower limit on the number of such recorded publishers in the shard.
     #[prost(uint32, tag = "10")]
     pub max_superseded: u32,
 }
@@ -1669,7 +1666,7 @@ pub struct Delay {
     /// Set if the message comes from a shard's outbox.
     #[prost(message, optional, tag = "3")]
     pub origin: ::core::option::Option<Origin>,
-    /// From level 6: the incarnation of the proposing node that routed the message, or 0. If it is dead, the command is rejected.
+    /// The incarnation of the proposing node that routed the message, or 0. If it is dead, the command is rejected.
     #[prost(uint64, tag = "4")]
     pub incarnation: u64,
 }
@@ -1748,7 +1745,7 @@ pub struct Retained {
     #[prost(uint64, tag = "3")]
     pub version: u64,
     /// True if, of this message and the topic's previous value, possibly only one has QoS 0. They then take different paths to a
-    /// persistent session. A shard leader that predates level 7 never sets it.
+    /// persistent session.
     #[prost(bool, tag = "4")]
     pub changes_path: bool,
 }
@@ -1771,7 +1768,7 @@ pub struct ListQueued {
     /// The position after which to begin.
     #[prost(uint64, tag = "2")]
     pub after: u64,
-    /// From level 6: whether the reply includes `details`.
+    /// Whether the reply includes `details`.
     #[prost(bool, tag = "3")]
     pub with_details: bool,
 }
@@ -1812,7 +1809,7 @@ pub struct QueueDetails {
     /// The subscriptions of its session.
     #[prost(message, repeated, tag = "4")]
     pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
-    /// Present only for a stream. From level 7.
+    /// Present only for a stream.
     #[prost(message, optional, tag = "5")]
     pub stream_times: ::core::option::Option<StreamTimes>,
 }
@@ -1829,7 +1826,7 @@ pub struct TrimStream {
     /// The last position to remove, or 0.
     #[prost(uint64, tag = "3")]
     pub upto: u64,
-    /// From level 7: a time before which all messages up to `upto` were stored, or 0.
+    /// A time before which all messages up to `upto` were stored, or 0.
     #[prost(uint64, tag = "4")]
     pub before_ms: u64,
 }
@@ -2060,7 +2057,7 @@ pub mod shard_reply {
         /// The reply to `ListQueued`.
         #[prost(message, tag = "12")]
         QueueListing(super::QueueListing),
-        /// From level 6: the reply to `CheckOutbox`, and to `Complete` for a retained message.
+        /// The reply to `CheckOutbox`, and to `Complete` for a retained message.
         #[prost(message, tag = "13")]
         OutboxPending(super::OutboxPending),
     }
@@ -2112,25 +2109,25 @@ pub mod control_record {
         /// The most recent policy changes, oldest first.
         #[prost(message, tag = "11")]
         AccessChanged(super::AccessChanged),
-        /// From level 4: present once if the API tokens or dashboard sessions have ever changed.
+        /// Present once if the API tokens or dashboard sessions have ever changed.
         #[prost(message, tag = "12")]
         Credentials(super::CredentialsHead),
-        /// From level 4: one per API token, ordered by name.
+        /// One per API token, ordered by name.
         #[prost(message, tag = "13")]
         ApiToken(super::ApiToken),
-        /// From level 4: one per dashboard session, ordered by hash.
+        /// One per dashboard session, ordered by hash.
         #[prost(message, tag = "14")]
         DashboardSession(super::DashboardSession),
-        /// From level 4: present once if a connector was ever defined.
+        /// Present once if a connector was ever defined.
         #[prost(message, tag = "15")]
         Connectors(super::ConnectorsHead),
-        /// From level 4: one per connector, ordered by name.
+        /// One per connector, ordered by name.
         #[prost(message, tag = "16")]
         Connector(super::Connector),
-        /// From level 4: one per node that has reported on the connectors, ordered by node.
+        /// One per node that has reported on the connectors, ordered by node.
         #[prost(message, tag = "17")]
         ConnectorReport(super::ConnectorReport),
-        /// From level 4: the compact routes, ordered by destination. A destination with many has several records.
+        /// The compact routes, ordered by destination. A destination with many has several records.
         #[prost(message, tag = "18")]
         CompactRoutes(super::CompactRoutesRecord),
     }
@@ -2221,16 +2218,16 @@ pub struct NodeRecord {
     /// True if the node can never come up again.
     #[prost(bool, tag = "4")]
     pub removing: bool,
-    /// From level 5: the number of Suspend, DeferKick and Resume commands applied for its current incarnation.
+    /// The number of Suspend, DeferKick and Resume commands applied for its current incarnation.
     #[prost(uint64, tag = "5")]
     pub suspension_version: u64,
-    /// From level 5: present while it is suspended.
+    /// Present while it is suspended.
     #[prost(message, optional, tag = "6")]
     pub suspension: ::core::option::Option<Suspension>,
-    /// From level 5: the takeovers during that suspension, oldest first.
+    /// The takeovers during that suspension, oldest first.
     #[prost(message, repeated, tag = "7")]
     pub deferred_kicks: ::prost::alloc::vec::Vec<DeferredKick>,
-    /// From level 5: present if it was ever suspended.
+    /// Present if it was ever suspended.
     #[prost(message, optional, tag = "8")]
     pub instability: ::core::option::Option<Instability>,
 }
@@ -2251,7 +2248,7 @@ pub struct RouteRecord {
     #[prost(message, optional, tag = "2")]
     pub route: ::core::option::Option<Route>,
 }
-/// From level 4: compact routes of one destination.
+/// Compact routes of one destination.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactRoutesRecord {
     /// The shard; absent if the destination is a node.
@@ -2342,10 +2339,10 @@ pub mod shard_record {
         /// One per exclusive filter that has, or had, a holder.
         #[prost(message, tag = "12")]
         Exclusive(super::ExclusiveRecord),
-        /// One per topic and publisher whose retained message was superseded. From level 3.
+        /// One per topic and publisher whose retained message was superseded.
         #[prost(message, tag = "13")]
         Replaced(super::SupersededRecord),
-        /// Replaces `retained` for a message that is stored out of line. From level 3.
+        /// Replaces `retained` for a message that is stored out of line.
         #[prost(message, tag = "14")]
         RetainedOutOfLine(super::RetainedOutOfLineRecord),
     }
@@ -2411,13 +2408,13 @@ pub struct ShardHead {
     /// The number of route changes so far.
     #[prost(uint64, tag = "4")]
     pub routes_version: u64,
-    /// From level 6: the highest `OutboxProgress.passed`.
+    /// The highest `OutboxProgress.passed`.
     #[prost(uint64, tag = "5")]
     pub outbox_passed: u64,
-    /// From level 6: the recent connections whose client has no registry entry any more, oldest first.
+    /// The recent connections whose client has no registry entry any more, oldest first.
     #[prost(message, repeated, tag = "6")]
     pub ended: ::prost::alloc::vec::Vec<EndedConnection>,
-    /// From level 6: the newest `arrived_ms` that was evicted from `ended`.
+    /// The newest `arrived_ms` that was evicted from `ended`.
     #[prost(uint64, tag = "7")]
     pub evicted_ms: u64,
 }
@@ -2449,7 +2446,7 @@ pub struct PeerRecord {
     /// The replies to that batch.
     #[prost(message, optional, tag = "5")]
     pub replies: ::core::option::Option<ShardReplies>,
-    /// From level 4: its name, if a `Presence` has given it.
+    /// Its name, if a `Presence` has given it.
     #[prost(string, tag = "6")]
     pub name: ::prost::alloc::string::String,
 }
@@ -2477,16 +2474,16 @@ pub struct ClientRecord {
     /// The user that owns the client ID, as in `Claim.user`.
     #[prost(fixed64, tag = "10")]
     pub user: u64,
-    /// From level 4: that user was deleted. Another user may claim the client ID, and starts a new session.
+    /// That user was deleted. Another user may claim the client ID, and starts a new session.
     #[prost(bool, tag = "15")]
     pub disowned: bool,
-    /// From level 4: the connection has a `connected` event, so its end is always reported.
+    /// The connection has a `connected` event, so its end is always reported.
     #[prost(bool, tag = "11")]
     pub announced: bool,
-    /// From level 4: the connection produces no presence events.
+    /// The connection produces no presence events.
     #[prost(bool, tag = "12")]
     pub silent: bool,
-    /// From level 6: the newest `Claim.arrived_ms`, plus its uncertainty, that was accepted for the client.
+    /// The newest `Claim.arrived_ms`, plus its uncertainty, that was accepted for the client.
     #[prost(uint64, tag = "16")]
     pub arrived_ms: u64,
 }
@@ -2526,26 +2523,26 @@ pub struct SessionRecord {
     /// The newest version for each of `live_topics`; empty if none has a version.
     #[prost(uint64, repeated, tag = "11")]
     pub live_versions: ::prost::alloc::vec::Vec<u64>,
-    /// The number of messages that its queue has dropped since `CountDrops`; absent if they are not counted. From level 5.
+    /// The number of messages that its queue has dropped since `CountDrops`; absent if they are not counted.
     #[prost(uint64, optional, tag = "12")]
     pub dropped: ::core::option::Option<u64>,
-    /// The IDs that its messages had before a restore, in the order of their positions. From level 5.
+    /// The IDs that its messages had before a restore, in the order of their positions.
     #[prost(message, repeated, tag = "13")]
     pub kept_ids: ::prost::alloc::vec::Vec<KeptIds>,
-    /// The position that `RemoveQueued` removed last, if drops are counted; otherwise 0. From level 5.
+    /// The position that `RemoveQueued` removed last, if drops are counted; otherwise 0.
     #[prost(uint64, tag = "14")]
     pub last_removed: u64,
-    /// The number of messages that `RemoveQueued` has removed, if drops are counted; otherwise 0. From level 5.
+    /// The number of messages that `RemoveQueued` has removed, if drops are counted; otherwise 0.
     #[prost(uint64, tag = "15")]
     pub removed: u64,
-    /// The `qos2_window` of the current claim. From level 6.
+    /// The `qos2_window` of the current claim.
     #[prost(uint32, tag = "16")]
     pub qos2_window: u32,
-    /// Present only for a stream. From level 7.
+    /// Present only for a stream.
     #[prost(message, optional, tag = "17")]
     pub stream_times: ::core::option::Option<StreamTimes>,
 }
-/// What a shard knows about the times of a stream's messages. From level 7.
+/// What a shard knows about the times of a stream's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamTimes {
     /// The time of the newest message, or 0.
@@ -2580,7 +2577,7 @@ pub struct ReceivedRecord {
     /// Bytes of its payload and topic.
     #[prost(uint32, tag = "3")]
     pub bytes: u32,
-    /// From level 6: the hash of its topic if it is retained, and otherwise 0.
+    /// The hash of its topic if it is retained, and otherwise 0.
     #[prost(fixed64, tag = "4")]
     pub retained_topic_id: u64,
 }
@@ -2618,7 +2615,7 @@ pub struct QueueRecord {
 /// The options with which a message is delivered to one session.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeliveryOptionsRecord {
-    /// The QoS. 0 needs level 7.
+    /// The QoS.
     #[prost(uint32, tag = "1")]
     pub qos: u32,
     /// The retain flag.
@@ -2705,13 +2702,13 @@ pub struct OutboxRecord {
     /// The client whose will this is, or empty for other messages.
     #[prost(string, tag = "7")]
     pub will_of: ::prost::alloc::string::String,
-    /// From level 6: the client whose retained QoS 2 message this is, or empty for other messages.
+    /// The client whose retained QoS 2 message this is, or empty for other messages.
     #[prost(string, tag = "8")]
     pub retained_of: ::prost::alloc::string::String,
-    /// From level 6: with `will_of` or `retained_of`, the hash of the topic; 0 means unknown.
+    /// With `will_of` or `retained_of`, the hash of the topic; 0 means unknown.
     #[prost(fixed64, tag = "9")]
     pub topic_id: u64,
-    /// From level 6: the route that `PinRoute` has fixed.
+    /// The route that `PinRoute` has fixed.
     #[prost(message, optional, tag = "10")]
     pub route: ::core::option::Option<PinnedRoute>,
 }
@@ -2964,7 +2961,7 @@ pub enum QueueFull {
     DropOldest = 0,
     /// Drops the incoming message.
     DropNewest = 1,
-    /// From level 6: the queue is a stream. It drops its oldest messages without counting them as lost, and a message counts
+    /// The queue is a stream. It drops its oldest messages without counting them as lost, and a message counts
     /// with its encoded size.
     RollOver = 2,
 }

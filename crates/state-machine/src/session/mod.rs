@@ -44,7 +44,7 @@ pub struct Session {
     /// Inbound QoS 2 messages that await PUBREL, by packet ID.
     pub(crate) received: OrdMap<u16, Received>,
     pub(crate) replay: Replay,
-    /// Only a stream has them, from feature level 7.
+    /// Only a stream has them.
     pub(crate) stream_times: Option<Box<StreamTimes>>,
 }
 

@@ -6,11 +6,15 @@ use std::sync::Arc;
 
 use zwerm_access::{Ban, BanTarget, Change, File, MAX_BANS, Origin, Policy, User};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{ACCESS, REPLICAS, ROLE_SETTINGS};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::{Bootstrap, Refusal, SetAccess, access_change};
 
 use crate::commands::*;
+
+// The feature levels of the logs that these tests replay.
+const REPLICAS: u32 = 2;
+const ACCESS: u32 = 3;
+const ROLE_SETTINGS: u32 = 5;
 
 pub(crate) fn formed(level: u32) -> Control {
     let mut control = Control::new();

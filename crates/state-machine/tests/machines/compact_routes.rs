@@ -5,15 +5,15 @@
 
 use proptest::prelude::*;
 use zwerm_routing::{CompactRoute, Destination, Interest, Matches, RouteKey, RouteTable};
-use zwerm_state_machine::level::COMPACT_ROUTES;
 use zwerm_state_machine::records::control_command::Command;
-use zwerm_state_machine::records::{
-    self, Bootstrap, CompactChanges, ControlCommand, NodeDown, Refusal, Routes,
-};
+use zwerm_state_machine::records::{self, Bootstrap, CompactChanges, NodeDown, Refusal, Routes};
 use zwerm_state_machine::{Control, RouteDifference, ShardRoute};
 use zwerm_wire::{TopicFilter, TopicName};
 
 use crate::commands::{apply, form, routes, shard_routes};
+
+// The feature levels of the logs that these tests replay.
+const COMPACT_ROUTES: u32 = 4;
 
 const FILTERS: [&str; 6] = ["config/a", "cmnd/a/#", "+/a", "+/+/+", "$share/g/config/a", "$events/#"];
 const TOPICS: [&str; 6] = ["config/a", "cmnd/a", "cmnd/a/power", "$events/connected/a", "$x/a", "other"];
@@ -89,7 +89,6 @@ fn raising_the_level_converts_all_routes_in_one_step() {
 fn commands_that_cross_the_conversion_are_applied_exactly_once() {
     let mut control = unconverted();
     let early = Command::Routes(compact(2, 1, &["other"], &[]));
-    assert_eq!(ControlCommand::from(early.clone()).required_level(), Some(COMPACT_ROUTES));
     assert_eq!(apply(&mut control, early), Err(Refusal::Level));
     let mut control = convert(control);
     let digest = control.digest();

@@ -1,7 +1,6 @@
 //! The definitions of connectors: limits, retries, the cleanup of their sessions, and what a restored cluster keeps.
 
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{ACCESS, CHECKPOINTS, CONNECTORS};
 use zwerm_state_machine::limits::{MAX_CONNECTOR_BYTES, MAX_CONNECTORS};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::set_connector::Change;
@@ -12,6 +11,11 @@ use zwerm_state_machine::records::{
 
 use crate::access::formed;
 use crate::commands::*;
+
+// The feature levels of the logs that these tests replay.
+const ACCESS: u32 = 3;
+const CONNECTORS: u32 = 4;
+const CHECKPOINTS: u32 = 6;
 
 fn set(id: u64, name: &str, change: Change) -> Command {
     Command::SetConnector(SetConnector {

@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::NEWEST;
+use zwerm_state_machine::level::{NEWEST, OLDEST};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::{
     Bootstrap, ControlCommand, Join, Leave, Node, NodeDown, NodeLevel, NodeUp, RaiseLevel, Refusal, Removed,
@@ -158,12 +158,11 @@ fn every_command_reports_its_required_level() {
     let needs = |command: Command| ControlCommand::from(command).required_level();
     for (command, level) in [
         (Command::Bootstrap(form()), 1),
-        (Command::Bootstrap(Bootstrap { replicas: 5, ..form() }), 2),
         (Command::Bootstrap(Bootstrap { level: 2, ..form() }), 2),
         (up(supporting(2, node(1, 1))), 1),
         (raise(2, &[]), 2),
         (raise(7, &[]), 7),
-        (replicas(3), 2),
+        (replicas(3), OLDEST),
     ] {
         assert_eq!(needs(command.clone()), Some(level), "{command:?}");
     }

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{Level, RESILIENT_MOVES};
 use zwerm_state_machine::limits::MAX_REMOVED;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::{
@@ -15,6 +14,9 @@ use zwerm_state_machine::records::{
 
 use crate::commands::*;
 
+// The feature levels of the logs that these tests replay.
+const RESILIENT_MOVES: u32 = 7;
+
 fn formed() -> Control {
     let mut control = Control::new();
     apply(&mut control, Command::Bootstrap(form())).unwrap();
@@ -22,7 +24,7 @@ fn formed() -> Control {
 }
 
 /// Returns a cluster of four nodes at a feature level. Node 4 has no replica.
-fn formed_at(level: Level) -> Control {
+fn formed_at(level: u32) -> Control {
     let nodes = (1..=4).map(|id| Node { newest_level: level, ..node(id, 1) }).collect();
     let mut control = Control::new();
     apply(&mut control, Command::Bootstrap(Bootstrap { nodes, level, ..form() })).unwrap();
@@ -211,7 +213,6 @@ fn a_placement_keeps_the_index_of_its_voters_during_the_next_move() {
     let mut control = formed_at(RESILIENT_MOVES);
     apply(&mut control, begin(0, 0, &[1, 2, 4])).unwrap();
     let moved = Command::Moved(Moved { shard: 0, base: 1, voters_index: 17 });
-    assert_eq!(control_command(NOW, moved.clone()).required_level(), Some(RESILIENT_MOVES));
     apply(&mut control, moved).unwrap();
     apply(&mut control, begin(0, 2, &[1, 2, 3])).unwrap();
     assert_eq!(shard(&control, 0).voters_index, 17);

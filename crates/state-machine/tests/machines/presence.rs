@@ -3,14 +3,13 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use prost::Message as _;
-use zwerm_state_machine::level::PRESENCE;
 use zwerm_state_machine::limits::{MAX_PRESENCE, MAX_TOPIC_CLIENT_ID};
 use zwerm_state_machine::presence::{Details, Event};
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::*;
 use zwerm_state_machine::{Control, message};
 
-use crate::commands::{NOW, Replica, apply, durable, form, routes, shard_command, text, vanished, with_will};
+use crate::commands::{NOW, Replica, apply, durable, form, routes, text, vanished, with_will};
 
 fn on(node: u64) -> Presence {
     Presence { node: format!("node-{node}"), ..Presence::default() }
@@ -154,7 +153,6 @@ fn silent_connection_reports_only_the_connection_that_it_ends() {
         let mut shard = Replica::new();
         shard.claim(&durable());
         assert!(!shard.claim(&announced(Claim { silent: true, ..durable() })).announced);
-        shard.shard.announce_connections();
         let mut shard = shard.restored();
         shard.apply_ok(NOW, end);
         assert_eq!(outbox(&shard), ["disconnected node-1 1 taken_over"]);
@@ -184,27 +182,15 @@ fn invalid_details_are_rejected() {
 }
 
 #[test]
-fn events_are_requested_only_at_their_level_and_for_possible_subscribers() {
-    for level in [PRESENCE - 1, PRESENCE] {
-        let mut control = Control::new();
-        let mut form = Bootstrap { level, ..form() };
-        form.nodes.iter_mut().for_each(|node| node.newest_level = level);
-        apply(&mut control, control_command::Command::Bootstrap(form)).unwrap();
-        let expected = (level == PRESENCE).then(|| on(2));
-        for (version, filter, is_subscribed) in [
-            (1, "$share/g/#", false),
-            (2, "$events/subscribed/#", false),
-            (3, "$events/disconnected/+", true),
-        ] {
-            let set = routes(1, version, true, &[(filter, 1)]);
-            apply(&mut control, control_command::Command::Routes(set)).unwrap();
-            assert_eq!(control.presence(2, false), expected.clone().filter(|_| is_subscribed), "{filter}");
-            assert_eq!(control.presence(2, true), expected);
-        }
-    }
-    let claims = [announced(durable()), Claim { silent: true, ..durable() }].map(Command::Claim);
-    for command in claims.into_iter().chain([released(1), lost(Some(on(1)))]) {
-        let batch = ShardBatch { commands: vec![shard_command(NOW, command)], ..ShardBatch::default() };
-        assert_eq!(batch.required_level(), Some(PRESENCE));
+fn commands_ask_for_events_only_if_they_may_have_a_subscriber() {
+    let mut control = Control::new();
+    apply(&mut control, control_command::Command::Bootstrap(form())).unwrap();
+    for (version, filter, is_subscribed) in
+        [(1, "$share/g/#", false), (2, "$events/subscribed/#", false), (3, "$events/disconnected/+", true)]
+    {
+        let set = routes(1, version, true, &[(filter, 1)]);
+        apply(&mut control, control_command::Command::Routes(set)).unwrap();
+        assert_eq!(control.presence(2, false), is_subscribed.then(|| on(2)), "{filter}");
+        assert_eq!(control.presence(2, true), Some(on(2)));
     }
 }

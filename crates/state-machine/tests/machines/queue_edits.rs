@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
-use zwerm_state_machine::level::DEAD_LETTERS;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
 use zwerm_state_machine::records::*;
@@ -51,12 +50,11 @@ fn moved_messages_fill_only_half_of_the_queue_of_a_worker() {
 }
 
 #[test]
-fn a_moved_message_keeps_its_time_and_needs_the_feature_level() {
+fn a_moved_message_keeps_its_time() {
     let commands = vec![ShardCommand { command: Some(deliver(true)), at_ms: 0 }];
     let mut batch = ShardBatch { commands, ..ShardBatch::default() };
-    batch.set_time(9, DEAD_LETTERS);
+    batch.set_time(9);
     assert_eq!(batch.commands[0].command, Some(deliver(true)));
-    assert_eq!(batch.required_level(), Some(DEAD_LETTERS));
 }
 
 #[test]

@@ -1,16 +1,13 @@
 //! The time at which a queued or retained message was stored.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
-use zwerm_state_machine::level::{Level, RECEIVED_TIME};
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::*;
 use zwerm_wire::TopicName;
 
 use crate::commands::*;
 
-/// Stores a message in every possible way, and returns the level that this needs and the times of the messages.
-fn store_at_level(level: Level) -> (Level, Vec<u64>) {
+#[test]
+fn stored_messages_have_the_time_of_their_command() {
     let mut shard = Replica::new();
     let epoch = shard.claim(&durable()).epoch;
     let to = |filter: &str| Subscription { filter: filter.into(), qos: 1, ..Subscription::default() };
@@ -31,7 +28,7 @@ fn store_at_level(level: Level) -> (Level, Vec<u64>) {
     ];
     let commands = commands.map(|command| shard_command(0, command)).into();
     let mut batch = ShardBatch { commands, ..ShardBatch::default() };
-    batch.set_time(NOW + 7, level);
+    batch.set_time(NOW + 7);
     assert!(batch.commands.iter().all(|command| command.at_ms == NOW + 7));
     shard.shard.apply_batch(&batch);
     shard.take_effects();
@@ -42,11 +39,5 @@ fn store_at_level(level: Level) -> (Level, Vec<u64>) {
         let topic = TopicName::new(topic).unwrap();
         shard.retained_message(&topic, NOW).unwrap().message(&topic).received_ms
     });
-    (batch.required_level().unwrap(), queued.chain(retained).collect())
-}
-
-#[test]
-fn stored_messages_have_the_time_of_their_command_once_all_nodes_support_it() {
-    assert_eq!(store_at_level(RECEIVED_TIME), (RECEIVED_TIME, vec![NOW + 7; 5]));
-    assert_eq!(store_at_level(RECEIVED_TIME - 1), (RECEIVED_TIME - 1, vec![0; 5]));
+    assert_eq!(Vec::from_iter(queued.chain(retained)), [NOW + 7; 5]);
 }

@@ -4,10 +4,7 @@ use bytes::Bytes;
 use zwerm_state_machine::limits::MAX_DUE;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
-use zwerm_state_machine::records::{
-    Enqueue, Message, Origin, OwnerLost, Properties, Refusal, Retain, Retained, ShardBatch, ShardCommand,
-    Tick,
-};
+use zwerm_state_machine::records::{Message, Origin, OwnerLost, Properties, Refusal, Retain, Retained, Tick};
 
 use crate::commands::*;
 
@@ -152,16 +149,6 @@ fn a_value_is_marked_if_its_predecessor_may_have_taken_the_other_path() {
         let reply = shard
             .reply(NOW, Command::Retain(Retain { message, track_superseded: true, ..Retain::default() }));
         assert!(matches!(reply, Reply::Retained(retained) if retained.changes_path == expected), "{payload}");
-    }
-}
-
-#[test]
-fn a_queued_message_is_marked_only_from_level_7() {
-    for (follows_mailbox, level) in [(false, 1), (true, 7)] {
-        let message = Some(Message { follows_mailbox, ..message("a", "value") });
-        let command = Some(Command::Enqueue(Enqueue { message, ..Enqueue::default() }));
-        let commands = vec![ShardCommand { command, ..ShardCommand::default() }];
-        assert_eq!(ShardBatch { commands, ..ShardBatch::default() }.required_level(), Some(level));
     }
 }
 

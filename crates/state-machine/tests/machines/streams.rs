@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use zwerm_state_machine::level::{ORDERED_STREAMS, STREAMS};
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
 use zwerm_state_machine::records::*;
@@ -60,14 +59,14 @@ fn rolling_over_is_no_loss_but_an_oversized_message_is() {
     assert!(shard.longest_queues(9).is_empty());
 }
 
-/// Appends a message as a leader with this clock and feature level would, and returns its time.
-fn append_at(shard: &mut Shard, now_ms: u64, level: u32) -> u64 {
+/// Appends a message as a leader with this clock would, and returns its time.
+fn append_at(shard: &mut Shard, now_ms: u64, orders_streams: bool) -> u64 {
     let message = Some(Message { topic: "t".into(), qos: 1, ..Message::default() });
     let deliver = Deliver { client_id: CLIENT.into(), message, qos: 1, ..Deliver::default() };
     let commands = vec![ShardCommand { command: Some(Command::Deliver(deliver)), at_ms: 0 }];
     let mut batch = ShardBatch { commands, ..ShardBatch::default() };
-    batch.set_time(now_ms, level);
-    assert!(batch.required_level() <= Some(level));
+    batch.set_time(now_ms);
+    batch.orders_streams = orders_streams;
     shard.apply_batch(&batch);
     shard.take_effects().stored.pop().unwrap().1.received_ms
 }
@@ -75,18 +74,18 @@ fn append_at(shard: &mut Shard, now_ms: u64, level: u32) -> u64 {
 #[test]
 fn times_never_decrease_until_the_stream_is_emptied() {
     let mut shard = stream(9, 1_000);
-    assert_eq!([50, 20, 60].map(|now_ms| append_at(&mut shard, now_ms, ORDERED_STREAMS)), [50, 50, 60]);
+    assert_eq!([50, 20, 60].map(|now_ms| append_at(&mut shard, now_ms, true)), [50, 50, 60]);
     let mut shard = Shard::decode_snapshot(&shard.encode_snapshot()).unwrap();
-    assert_eq!(append_at(&mut shard, 30, ORDERED_STREAMS), 60);
+    assert_eq!(append_at(&mut shard, 30, true), 60);
     let session = list(&shard).session;
     apply(&mut shard, trim(session, 4));
-    assert_eq!(append_at(&mut shard, 30, ORDERED_STREAMS), 30);
+    assert_eq!(append_at(&mut shard, 30, true), 30);
 }
 
 #[test]
 fn other_queues_keep_the_time_of_the_clock() {
     let mut shard = stream(9, 1_000);
-    append_at(&mut shard, 50, ORDERED_STREAMS);
+    append_at(&mut shard, 50, true);
     apply(&mut shard, Command::Claim(Claim { client_id: "a".into(), queue: None, ..claim(0, 0) }));
     for client_id in [CLIENT, "a"] {
         let epoch = shard.owner(client_id).unwrap().owner.epoch;
@@ -101,7 +100,7 @@ fn other_queues_keep_the_time_of_the_clock() {
         commands: vec![ShardCommand { command: Some(enqueue), at_ms: 0 }],
         ..ShardBatch::default()
     };
-    batch.set_time(20, ORDERED_STREAMS);
+    batch.set_time(20);
     shard.apply_batch(&batch);
     let stored = shard.take_effects().stored;
     let time_in = |client_id| {
@@ -113,9 +112,9 @@ fn other_queues_keep_the_time_of_the_clock() {
 }
 
 #[test]
-fn an_earlier_level_stores_the_times_as_its_replicas_do() {
+fn an_older_log_replays_with_the_times_that_it_stored() {
     let mut shard = stream(9, 1_000);
-    assert_eq!([50, 20].map(|now_ms| append_at(&mut shard, now_ms, STREAMS)), [50, 20]);
+    assert_eq!([50, 20].map(|now_ms| append_at(&mut shard, now_ms, false)), [50, 20]);
 }
 
 #[test]
@@ -188,19 +187,4 @@ fn the_last_id_of_an_empty_stream_survives_a_restore_and_later_ones_do_not() {
     shard.keep_message_ids("old");
     let new = QueueIds::new("new", CLIENT, session, list(&shard).kept_ids);
     assert_eq!([3, 4].map(|position| new.position_of(old.at(position, None))), [Some(3), None]);
-}
-
-#[test]
-fn its_commands_need_the_feature_level() {
-    let details = Command::ListQueued(ListQueued { with_details: true, ..ListQueued::default() });
-    for command in [Command::Claim(claim(1, 1)), trim(1, 1), details] {
-        let commands = vec![ShardCommand { command: Some(command), at_ms: 0 }];
-        assert_eq!(ShardBatch { commands, ..ShardBatch::default() }.required_level(), Some(STREAMS));
-    }
-    let put = PutConnector { stream: Some(StreamSettings::default()), ..PutConnector::default() };
-    let set = SetConnector { change: Some(set_connector::Change::Put(put)), ..SetConnector::default() };
-    assert_eq!(
-        ControlCommand::from(control_command::Command::SetConnector(set)).required_level(),
-        Some(STREAMS)
-    );
 }

@@ -2,9 +2,6 @@
 //!
 //! The missing journals are written and synced first. One synced batch then binds them to the database and raises its version.
 //! After an earlier power loss, the next start creates them again. A new database takes the same steps with an empty log.
-//!
-//! A node must still be able to run in format 1, with everything in the database. Below feature level 3 it may be rolled back
-//! to 0.1.0, which reads no other format, and it must also start without the free space for a copy of its log.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -22,17 +19,16 @@ const MIGRATION_BATCH: usize = 64;
 /// The approximate bytes processed between syncs. An engine must not accumulate gigabytes of unsynced changes.
 const MAX_UNSYNCED_BYTES: usize = 8 << 20;
 
-/// Creates the journals that a database in `format` lacks. Returns `false` if it stays in format 1.
+/// Creates the journals that a database in `format` lacks.
 pub(super) fn run(
     state: &dyn Engine,
     format: u32,
     files: &Files,
     config: JournalConfig,
-    may_migrate: bool,
-) -> Result<bool, StoreError> {
+) -> Result<(), StoreError> {
     let create = |disk| Journal::create(Arc::clone(disk), config).map(drop);
     match format {
-        SEPARATE_QUEUES.. => return Ok(true),
+        SEPARATE_QUEUES.. => return Ok(()),
         SEPARATE_LOG => {
             reject_orphaned(files.queues.as_ref())?;
             create(&files.queues)?;
@@ -43,22 +39,18 @@ pub(super) fn run(
             if state.keys(&from, &end, 1)?.is_empty() {
                 reject_orphaned_journals(files)?;
             }
-            if !may_migrate {
-                return Ok(false);
-            }
             let moved = migrate_log(state, Arc::clone(&files.log), config);
             if let Err(error) =
                 moved.and_then(|()| create(&files.chunks)).and_then(|()| create(&files.queues))
             {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
+                tracing::error!(
                     "failed to migrate the Raft log out of the database; the migration needs free space equal to the \
-                     size of the log, and is retried at the next start"
+                     size of the log, and leaves the data unchanged until it succeeds"
                 );
                 for disk in [&files.log, &files.chunks, &files.queues] {
                     remove_files(disk.as_ref())?;
                 }
-                return Ok(false);
+                return Err(error);
             }
         }
     }
@@ -66,7 +58,7 @@ pub(super) fn run(
     batch.put(LogMark::key(()), config.mark.to_be_bytes().to_vec());
     batch.put(Format::key(()), SEPARATE_QUEUES.to_be_bytes().to_vec());
     state.commit(batch)?;
-    state.sync().map(|()| true)
+    state.sync()
 }
 
 /// Fails if any journal holds data. For a database that seems new: creating its journals would delete what may be the last

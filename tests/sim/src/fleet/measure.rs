@@ -144,7 +144,6 @@ impl Fleet {
             has_browsers: false,
             shared_strategy: SharedStrategy::Local,
             has_low_thresholds: false,
-            max_level: zwerm_cluster::level::NEWEST,
             failure_timeout: zwerm_cluster::LeaseConfig::default().failure_timeout,
         };
         let mut nodes: Vec<Node> = (1..=setup.nodes).map(|host| Node::new(host, &net, settings)).collect();

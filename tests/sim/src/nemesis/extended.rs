@@ -1,9 +1,8 @@
-//! The faults that only a cluster with an extended topology suffers: many slow links, the loss of a zone, and the
-//! restarts of a rolling upgrade.
+//! The faults that only a cluster with an extended topology suffers: many slow links, and the loss of a zone.
 //!
 //! Start at [`Nemesis::extend`].
 
-use super::{FaultType, Nemesis, Repair, SHORT_MS, Targets};
+use super::{FaultType, Nemesis, Repair, Targets};
 use crate::net::HostId;
 use crate::topology::{Topology, ZONES};
 
@@ -11,17 +10,12 @@ use crate::topology::{Topology, ZONES};
 const SLOW_LINKS_PERCENT: u64 = 25;
 /// The longest delay of such a link, which is far below the timeouts of leases and elections.
 const SLOW_LINK_MS: std::ops::Range<u64> = 20..200;
-/// The time before the first upgrade, and between two.
-const UPGRADE_PAUSE_MS: std::ops::Range<u64> = 300..2_500;
-/// The time from the start of an upgraded node to the next fault, which then often hits the conversion of the routes.
-const AFTER_UPGRADE_MS: std::ops::Range<u64> = 0..1_500;
 
 impl Nemesis {
     /// Adds the faults of an extended topology to the theme.
     pub(crate) fn extend(&mut self, topology: &Topology) {
         self.theme.extend([FaultType::SlowLinks; 2]);
         self.theme.extend(topology.has_zones.then_some(FaultType::LoseZone));
-        self.next_upgrade_ms = self.rng.within(UPGRADE_PAUSE_MS);
     }
 
     /// Slows down a random part of the links. A node then learns of one group's entries long before another's, which a
@@ -63,27 +57,5 @@ impl Nemesis {
         }
         self.broken_until_ms = now_ms;
         targets.recorder.fault(now_ms, format!("{kind:?} zone {zone} until {until_ms} ms"));
-    }
-
-    /// Restarts the next old node with the current version, if that is due and the node is not impaired.
-    pub(super) fn advance_upgrade(&mut self, now_ms: u64, targets: &mut Targets<'_>) {
-        if now_ms < self.began_ms.saturating_add(self.next_upgrade_ms) {
-            return;
-        }
-        let Some(node) = targets.nodes.iter_mut().find(|node| node.is_old) else { return };
-        let host = node.host;
-        if !self.impaired.insert(host) {
-            return;
-        }
-        node.is_old = false;
-        let until_ms = now_ms + self.rng.within(SHORT_MS);
-        self.impair(FaultType::Crash, host, until_ms, targets);
-        self.disturb(now_ms);
-        targets.recorder.fault(now_ms, format!("Crash {host} for its upgrade until {until_ms} ms"));
-        self.next_upgrade_ms = until_ms - self.began_ms + self.rng.within(UPGRADE_PAUSE_MS);
-        // After the end of the faults, only the remaining upgrades take place.
-        if self.next_ms != u64::MAX {
-            self.next_ms = until_ms + self.rng.within(AFTER_UPGRADE_MS);
-        }
     }
 }

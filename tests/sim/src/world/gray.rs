@@ -42,8 +42,7 @@ impl World {
         let end_ms = self.now_ms + self.rng.within(RUN_MS);
         while self.now_ms + gap_ms < end_ms {
             self.run_clients(gap_ms)?;
-            // An upgrade restarts nodes as the ordinary faults do, so it takes place among them.
-            let is_mixed = !self.is_upgraded() || self.rng.percent(MIXED_PERCENT);
+            let is_mixed = self.rng.percent(MIXED_PERCENT);
             let fault = self.draw_fault(is_mixed);
             if is_mixed {
                 self.run_mixed_faults(&fault)?;
@@ -144,7 +143,7 @@ impl World {
 
     fn await_recovery(&mut self, fault: &GrayFault) -> anyhow::Result<()> {
         ensure!(
-            self.run_until(SETTLE_TIMEOUT_MS, |world| world.is_ready() && world.is_upgraded())?,
+            self.run_until(SETTLE_TIMEOUT_MS, Self::is_ready)?,
             "the cluster did not recover ({fault}): {:?}",
             self.unready_nodes()
         );

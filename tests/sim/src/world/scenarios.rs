@@ -26,7 +26,7 @@ use clap::ValueEnum;
 
 use self::suspension::{Change, Moment};
 use super::World;
-use crate::topology::{TEXT_ROUTES, Topology};
+use crate::topology::Topology;
 
 /// The number of nodes in a scenario, unless it needs another size.
 const NODES: u64 = 3;
@@ -94,8 +94,6 @@ pub(crate) enum Scenario {
     RequestBeforeSuback,
     /// A subscription ends whose route has the same hash as another one.
     CollidingRoutes,
-    /// All nodes are upgraded to compact routes while a persistent session is subscribed.
-    RouteConversion,
     /// A client subscribes on a node whose replica lacks the newest retained message.
     StaleReplica,
     /// A live message arrives while a new subscription waits for its retained message.
@@ -297,7 +295,6 @@ impl Scenario {
     pub(super) fn topology(self) -> Topology {
         let plain = Topology::plain(NODES);
         match self {
-            Self::RouteConversion => Topology { last_old_node: NODES, old_level: TEXT_ROUTES, ..plain },
             Self::PausedSingleNode | Self::HungSingleDisk | Self::OverflowingQueue => Topology::plain(1),
             Self::FollowerLosesShard
             | Self::LeaderLosesShard
@@ -343,7 +340,6 @@ impl World {
             Scenario::SlowRoute => Self::slow_route,
             Scenario::RequestBeforeSuback => Self::request_before_suback,
             Scenario::CollidingRoutes => Self::colliding_routes,
-            Scenario::RouteConversion => Self::route_conversion,
             Scenario::LiveDuringLookup => Self::live_during_lookup,
             Scenario::StaleReplica => Self::stale_replica,
             Scenario::UnreachableRetained => Self::unreachable_retained,

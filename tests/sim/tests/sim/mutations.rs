@@ -5,14 +5,17 @@ use crate::simulator::simulate;
 
 #[track_caller]
 fn assert_detected(scenario: &str, rule: &str, violation: &str) {
-    assert_detected_with(&["--scenario", scenario], rule, violation);
-}
-
-#[track_caller]
-fn assert_detected_with(options: &[&str], rule: &str, violation: &str) {
-    let arguments = [&["--seed", "1"], options].concat();
+    let arguments = ["--seed", "1", "--scenario", scenario];
     simulate(&arguments).assert_passed();
     simulate(&[&arguments[..], &["--break", rule]].concat()).assert_failed_with(violation);
+}
+
+/// Like [`assert_detected`], for a rule whose absence the rule `cover` hides.
+#[track_caller]
+fn assert_detected_without(cover: &str, scenario: &str, rule: &str, violation: &str) {
+    let run = |rules: &str| simulate(&["--seed", "1", "--scenario", scenario, "--break", rules]);
+    run(cover).assert_passed();
+    run(&format!("{cover},{rule}")).assert_failed_with(violation);
 }
 
 #[test]
@@ -66,11 +69,6 @@ fn detects_a_route_that_is_removed_with_a_colliding_one() {
 }
 
 #[test]
-fn detects_routes_that_are_lost_in_their_conversion() {
-    assert_detected("route-conversion", "ConvertAllRoutes", "P4 Lost");
-}
-
-#[test]
 fn detects_a_retained_lookup_in_a_stale_replica() {
     assert_detected("stale-replica", "FreshLookup", "P5 Stale");
 }
@@ -87,9 +85,8 @@ fn detects_a_refused_lookup_that_counts_as_empty() {
 
 #[test]
 fn detects_a_replay_that_gives_up_on_an_unreachable_shard() {
-    // From level 5, a suspension moves the shard before the lookup times out.
-    let options = ["--scenario", "replay-across-cut", "--max-level", "4"];
-    assert_detected_with(&options, "CompleteReplay", "P5 Stale");
+    // A suspension moves the shard before the lookup times out.
+    assert_detected_without("SuspendBrokenLink", "replay-across-cut", "CompleteReplay", "P5 Stale");
 }
 
 #[test]
@@ -300,9 +297,8 @@ fn detects_proposals_that_time_out_before_a_slow_disk_commits_them() {
 
 #[test]
 fn detects_an_earlier_connect_that_takes_over_from_the_last() {
-    // From level 6, the shard also refuses these attempts as stale.
-    let options = ["--scenario", "repeated-connect", "--max-level", "5"];
-    assert_detected_with(&options, "LastConnectWins", "P15 Closed");
+    // The shard also refuses these attempts as stale.
+    assert_detected_without("RefuseStaleClaim", "repeated-connect", "LastConnectWins", "P15 Closed");
 }
 
 #[test]

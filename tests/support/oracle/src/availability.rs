@@ -217,19 +217,15 @@ impl Checker<'_, '_> {
     /// Returns whether a request is a PUBLISH that may have to wait for a clean session of a suspended node. Such a
     /// node keeps the routes of sessions that have ended for their clients, so every earlier subscription counts.
     fn may_wait_for_suspended_node(&self, request: &Request) -> bool {
-        let EventKind::Publish { topic, qos, .. } = &self.index.events[request.sent].kind else {
+        let EventKind::Publish { topic, .. } = &self.index.events[request.sent].kind else {
             return false;
         };
         let is_durable = |session: usize| self.index.sessions[session].is_durable();
-        // Below feature level 6, such a message can wait in its shard's outbox behind one on any other topic.
-        let uses_outbox = !self.options.check_stale_actions
-            && *qos == 2
-            && self.index.connections[request.connection].session.is_some_and(is_durable);
         let wait = self.wait(request);
         self.index.subscriptions.iter().any(|sub| {
             !is_durable(sub.session)
                 && request.ended.is_none_or(|ended| sub.sent < ended)
-                && (uses_outbox || sub.matches(topic))
+                && sub.matches(topic)
                 && self.timeline.was_unready(self.observed.nodes.get(&sub.connection).copied(), &wait)
         })
     }

@@ -434,10 +434,6 @@ pub struct CheckOptions {
     /// Whether a publisher's messages must stay in order from one of its sessions to the next. Disable it if a fault can
     /// delay an unacknowledged message that is already routed.
     pub check_order_across_sessions: bool,
-    /// Whether to require what feature level 6 adds: that superseded connections have no effect, that PUBCOMP means that
-    /// a retained message is stored, that packet IDs are released, that a failed member of a shared subscription keeps
-    /// only its window, and that no subscriber delays an outbox. Disable it if the cluster is ever below that level.
-    pub check_stale_actions: bool,
 }
 
 /// Which messages must go to the same member of a shared subscription while its members do not change.
@@ -462,7 +458,6 @@ impl Default for CheckOptions {
             failure_timeout: Duration::from_secs(10),
             is_single_node: false,
             check_order_across_sessions: false,
-            check_stale_actions: true,
         }
     }
 }

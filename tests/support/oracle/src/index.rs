@@ -138,9 +138,6 @@ pub(crate) struct Publication<'h> {
     pub(crate) guaranteed: Option<usize>,
     /// The connection on which the client received that acknowledgment.
     pub(crate) acknowledged_on: Option<usize>,
-    /// The event from which a retained message must be stored. It is `guaranteed`, except for the PUBCOMP of a
-    /// persistent session without [`CheckOptions::check_stale_actions`].
-    pub(crate) stored: Option<usize>,
     /// The connections on which it was retransmitted. A retransmission stores it again, even after [`EventKind::Taken`].
     retransmitted_on: Vec<usize>,
     /// The event after which it can no longer overwrite another retained value.
@@ -245,8 +242,7 @@ impl<'h> HistoryIndex<'h> {
             return false;
         }
         let sent = self.at(older.connect) + options.in_flight_grace.max(options.clock_slack);
-        !options.check_stale_actions
-            || older.is_connect_stalled
+        older.is_connect_stalled
             || self.at(newer.connect) < sent + STALE_CLAIM_GAP
             || newer.connack.is_none_or(|connack| self.at(connack) < sent + STALE_CLAIM_AGE)
     }
@@ -588,7 +584,6 @@ impl<'h> Indexer<'h> {
                     expires: *expires,
                     sent: position,
                     guaranteed: None,
-                    stored: None,
                     acknowledged_on: None,
                     retransmitted_on: Vec::new(),
                     done: None,
@@ -623,10 +618,7 @@ impl<'h> Indexer<'h> {
             let publication = &mut self.index.publications[*publication];
             publication.guaranteed = publication.guaranteed.or(Some(position));
             publication.acknowledged_on.get_or_insert(number);
-            if transient || stage == Stage::PubAck || self.options.check_stale_actions {
-                publication.stored = publication.stored.or(Some(position));
-                publication.done = publication.done.or(Some(position));
-            }
+            publication.done = publication.done.or(Some(position));
         }
     }
 
@@ -636,7 +628,6 @@ impl<'h> Indexer<'h> {
         for publication in self.index.publications.iter_mut().filter(|publication| publication.qos < 2) {
             if publication.connection == number {
                 publication.guaranteed = publication.guaranteed.or(Some(position));
-                publication.stored = publication.stored.or(Some(position));
             }
             if publication.last_connection() == number {
                 publication.done = publication.done.or(Some(position));

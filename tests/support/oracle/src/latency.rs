@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::availability::BOUND;
-use crate::history::{CheckOptions, Ending};
+use crate::history::Ending;
 use crate::index::{HistoryIndex, Subscription};
 use crate::report::{Guarantee, Violation, ViolationKind};
 use crate::timeline::Timeline;
@@ -26,10 +26,7 @@ struct Due<'a> {
 }
 
 /// Finds wills and QoS 2 messages that reached a witness late.
-pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
-    if !options.check_stale_actions {
-        return Vec::new();
-    }
+pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
     let timeline = Timeline::build(index.events);
     let due = due_messages(index);
     let arrivals: HashMap<(usize, u64), usize> =

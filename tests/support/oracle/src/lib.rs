@@ -65,7 +65,7 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(unsolicited::check(&index));
     violations.extend(duplicate::check(&index));
     violations.extend(changes::check(&index));
-    violations.extend(packet_ids::check(&index, options));
+    violations.extend(packet_ids::check(&index));
     violations.extend(order::check(&index, options));
     violations.extend(superseded::check(&index, options));
     violations.extend(affinity::check(&index, options));
@@ -76,7 +76,7 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(retained_order::check(&index));
     violations.extend(will::check(&index, options));
     violations.extend(availability::check(&index, options));
-    violations.extend(latency::check(&index, options));
+    violations.extend(latency::check(&index));
     violations.sort_by_key(|violation| violation.events.last().copied());
     Report { counts: index.counts(), violations }
 }

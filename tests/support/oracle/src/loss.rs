@@ -91,9 +91,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
                 None => {}
             }
         }
-        if options.check_stale_actions {
-            violations.extend(lost_beyond_windows(index, options, subs, kept));
-        }
+        violations.extend(lost_beyond_windows(index, options, subs, kept));
     }
     violations
 }
@@ -566,9 +564,7 @@ fn may_be_lost_with_member(
     let is_confirmed_disconnect = |ending| matches!(ending, Ending::Disconnected { confirmed: true, .. });
     match (published.qos, session.is_durable()) {
         (2, _) => {
-            let is_limited = options.check_stale_actions
-                && sub.withdrawn.is_none()
-                && max_kept(index, options, sub, drained).is_some();
+            let is_limited = sub.withdrawn.is_none() && max_kept(index, options, sub, drained).is_some();
             is_in_doubt(index, sub, published)
                 || (is_limited && may_have_resumed(index, sub, published.sent))
                 || connections.any(|connection| {

@@ -7,15 +7,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::history::{CheckOptions, EventKind};
+use crate::history::EventKind;
 use crate::index::{Arrival, HistoryIndex};
 use crate::report::{Guarantee, Violation, ViolationKind};
 
 /// Finds packet IDs that were not released.
-pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
-    if !options.check_stale_actions {
-        return Vec::new();
-    }
+pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
     let released = index.events.iter().filter(|event| matches!(event.kind, EventKind::Released { .. }));
     let checked: HashSet<&str> = released.map(|event| &*event.client).collect();
     let mut newest_connections: HashMap<usize, u32> = HashMap::new();

@@ -50,7 +50,7 @@ impl Values {
         let earlier = &self.all[..self.all.partition_point(|value| index.publications[*value].sent < acked)];
         let concurrent = earlier.iter().copied().rfind(|value| {
             let value = &index.publications[*value];
-            value.qos > 0 && value.stored.is_some_and(|stored| stored < settled)
+            value.qos > 0 && value.guaranteed.is_some_and(|stored| stored < settled)
         });
         self.newest_before(index, sub.sent).max(concurrent)
     }
@@ -111,7 +111,7 @@ fn values<'h>(index: &HistoryIndex<'h>) -> BTreeMap<&'h str, Values> {
     for (number, publication) in index.publications.iter().enumerate().filter(|(_, it)| it.retain) {
         let values = topics.entry(publication.topic).or_default();
         values.all.push(number);
-        values.acks.extend(publication.stored.map(|stored| (stored, number)));
+        values.acks.extend(publication.guaranteed.map(|stored| (stored, number)));
     }
     for values in topics.values_mut() {
         values.acks.sort_unstable();
@@ -192,7 +192,7 @@ fn find_missing_value(
     let is_stale = |value: &Publication<'_>| value.done.is_some_and(|done| done < newest.sent);
     // If a value deleted the message, could expire or could be lost, there may be nothing to receive.
     let may_be_gone = |value: &Publication<'_>| {
-        (value.empty || value.expires || (value.qos == 0 && value.stored.is_none()))
+        (value.empty || value.expires || (value.qos == 0 && value.guaranteed.is_none()))
             && value.sent < due.by
             && !is_stale(value)
     };
@@ -210,7 +210,7 @@ fn find_missing_value(
         "a subscription received neither retained message {} on {topic} nor a newer one",
         newest.message
     );
-    let events = [Some(newest.sent), newest.stored, Some(sub.sent), Some(acked), None, Some(due.by)];
+    let events = [Some(newest.sent), newest.guaranteed, Some(sub.sent), Some(acked), None, Some(due.by)];
     Some(violation(index, sub, newest.message, &description, events))
 }
 

@@ -25,9 +25,6 @@ const FENCE_PROPAGATION: Duration = Duration::from_secs(1);
 
 /// Finds effects of connections that had been superseded.
 pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
-    if !options.check_stale_actions {
-        return Vec::new();
-    }
     let checker = Checker::new(index, options);
     let mut violations = checker.late_deliveries();
     violations.extend(checker.replaced_retained_values());
@@ -224,7 +221,7 @@ impl<'a, 'h> Checker<'a, 'h> {
             return None;
         }
         values.iter().copied().find(|value| {
-            value.stored.is_some_and(|stored| stored < read)
+            value.guaranteed.is_some_and(|stored| stored < read)
                 && is_own(value)
                 && self.supersedes(value, source.connection)
                 && source.publication.is_none_or(|it| it.connections().all(|old| self.supersedes(value, old)))

@@ -277,6 +277,4 @@ fn implied_subscription_queues_without_affecting_routes() {
 
     let shared = subscribe("c", epoch, &[Subscription { implied: true, ..to("$share/g/a", 1) }]);
     assert!(matches!(shard.reply(NOW, shared), Reply::Ignored(_)));
-    let commands = vec![ShardCommand { command: Some(subscribe("c", epoch, &implied)), at_ms: NOW }];
-    assert_eq!(ShardBatch { commands, ..ShardBatch::default() }.required_level(), Some(3));
 }

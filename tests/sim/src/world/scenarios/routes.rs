@@ -1,6 +1,5 @@
 //! Scenarios about what a new subscription receives: its route (P4) and the retained messages (P5).
 
-use anyhow::Context as _;
 use zwerm_oracle::RetainedRead;
 use zwerm_wire::QoS;
 
@@ -11,8 +10,6 @@ use crate::world::World;
 
 /// The node that the barrier skips if `BarrierCoversAllNodes` is disabled.
 const SKIPPED_NODE: HostId = 2;
-/// The shard whose routes are lost if `ConvertAllRoutes` is disabled.
-const UNCONVERTED_SHARD: u32 = 0;
 /// Longer than all timeouts of a lookup and a replay together, so that one that gives up would do so during the cut.
 const LONG_CUT_MS: u64 = 30_000;
 
@@ -63,25 +60,6 @@ impl World {
         self.publish(publisher, "t/0", QoS::AtLeastOnce, 1)
     }
 
-    pub(super) fn route_conversion(&mut self) -> anyhow::Result<()> {
-        self.roles()?;
-        // A new leader of the shard would publish its routes again, so the leader is upgraded first.
-        let first = self.shard_leader(UNCONVERTED_SHARD).context("the shard has no leader")?;
-        let plan = Plan::persistent().subscribed("t", QoS::AtLeastOnce);
-        self.connect(&self.name_in(UNCONVERTED_SHARD, "subscriber")?, first, plan)?;
-
-        let others = (1..=self.topology.nodes).filter(|host| *host != first);
-        for host in std::iter::once(first).chain(others) {
-            self.crash(host)?;
-            self.node(host)?.is_old = false;
-            self.restart(host)?;
-            self.roles()?;
-        }
-        self.wait_until("the feature level has risen", Self::is_upgraded)?;
-        let publisher = self.connect("publisher", first, Plan::clean())?;
-        self.publish(publisher, "t", QoS::AtLeastOnce, 1)
-    }
-
     pub(super) fn stale_replica(&mut self) -> anyhow::Result<()> {
         self.read_retained_across(Self::stall)
     }
@@ -119,7 +97,7 @@ impl World {
 
         self.cut(healthy, faulty);
         self.client(subscriber).add_subscription("r/+", QoS::AtLeastOnce, RetainedRead::Always);
-        // A suspension moves the unreachable shard. Below feature level 5, it stays unreachable.
+        // A suspension moves the unreachable shard. Without `SuspendBrokenLink`, it stays unreachable.
         let until_ms = self.now_ms + LONG_CUT_MS;
         while self.now_ms < until_ms && !self.client(subscriber).is_settled() {
             self.run_for(COMMIT_MS)?;

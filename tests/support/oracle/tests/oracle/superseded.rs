@@ -1,6 +1,6 @@
 //! P9 across connections: nothing of an earlier connection or an abandoned attempt takes effect after its successor.
 
-use zwerm_oracle::{CheckOptions, EventKind, Guarantee, Stage, ViolationKind, Will};
+use zwerm_oracle::{EventKind, Guarantee, Stage, ViolationKind, Will};
 
 use crate::script::Script;
 
@@ -27,10 +27,6 @@ impl Script {
     }
 
     fn fails_as_superseded(self, message: impl Into<Option<u64>>) {
-        assert_eq!(
-            self.violations_with(&CheckOptions { check_stale_actions: false, ..CheckOptions::default() }),
-            []
-        );
         self.fails(Guarantee::P9, ViolationKind::Superseded, message);
     }
 }
