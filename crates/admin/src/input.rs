@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _, to_bytes};
 use axum::http::StatusCode;
+use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -126,18 +127,12 @@ fn unknown(name: &str, described: &[Value]) -> ApiError {
 /// Decodes percent-encoded UTF-8. Unlike the lenient decoders of URL libraries, it rejects invalid input, which would
 /// otherwise name another client or topic than the caller meant.
 pub(crate) fn percent_decode(text: &str) -> Result<String, &'static str> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        if byte != b'%' {
-            decoded.push(byte);
-            continue;
-        }
-        let mut digit = || char::from(bytes.next()?).to_digit(16);
-        let escaped = digit().zip(digit()).and_then(|(high, low)| u8::try_from(high * 16 + low).ok());
-        decoded.push(escaped.ok_or("invalid percent-encoding; write a percent sign as %25")?);
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err("invalid percent-encoding; write a percent sign as %25");
     }
-    String::from_utf8(decoded).map_err(|_| "the percent-encoded bytes are not valid UTF-8")
+    let decoded = percent_decode_str(text).decode_utf8();
+    decoded.map(String::from).map_err(|_| "the percent-encoded bytes are not valid UTF-8")
 }
 
 /// Buffers a body, with a size limit and a timeout so that a stalled request cannot hold its connection forever.

@@ -2,7 +2,7 @@
 //!
 //! Start at [`escaped`].
 
-use std::fmt::Write as _;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// The maximum length of a name in bytes.
 const MAX_NAME_BYTES: usize = 256;
@@ -30,15 +30,12 @@ pub(super) fn escape(name: &str, level: &mut String) -> Option<()> {
         level.push_str(name);
         return Some(());
     }
+    // The library would also encode all characters outside ASCII, which stay readable in a topic.
     for character in name.chars() {
-        if !is_special(character) {
+        if is_special(character) {
+            level.extend(utf8_percent_encode(character.encode_utf8(&mut [0; 4]), NON_ALPHANUMERIC));
+        } else {
             level.push(character);
-            continue;
-        }
-        let mut bytes = [0; 4];
-        for byte in character.encode_utf8(&mut bytes).bytes() {
-            // Writing to a `String` cannot fail.
-            let _written = write!(level, "%{byte:02X}");
         }
     }
     Some(())
@@ -52,26 +49,7 @@ pub fn unescaped(level: &str) -> String {
     if !level.contains('%') {
         return level.to_owned();
     }
-    let mut parts = level.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        match part.split_at_checked(2).and_then(|(digits, rest)| Some((hexadecimal(digits)?, rest))) {
-            Some((byte, rest)) => {
-                bytes.push(byte);
-                bytes.extend_from_slice(rest.as_bytes());
-            }
-            None => {
-                bytes.push(b'%');
-                bytes.extend_from_slice(part.as_bytes());
-            }
-        }
-    }
-    String::from_utf8(bytes).unwrap_or_else(|_| level.to_owned())
-}
-
-fn hexadecimal(digits: &str) -> Option<u8> {
-    let is_number = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_number.then(|| u8::from_str_radix(digits, 16).ok())?
+    percent_decode_str(level).decode_utf8().map_or_else(|_| level.to_owned(), String::from)
 }
 
 #[cfg(test)]
