@@ -93,38 +93,31 @@ pub(crate) fn name(pid: u32) -> String {
 
 /// Returns the local process that listens on a loopback address. Returns `None` if there is none, if it cannot be
 /// inspected, or if the address is not loopback.
+#[cfg(target_os = "linux")]
 pub(crate) fn listening_at(address: SocketAddr) -> Option<u32> {
+    use procfs::net::{TcpState, tcp, tcp6};
+    use procfs::process::{FDTarget, all_processes};
+
     if !address.ip().is_loopback() {
         return None;
     }
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
-    let inodes: Vec<&str> = tables
-        .iter()
-        .flat_map(|table| table.lines())
-        .filter_map(|line| listener(line, address.port()))
+    let listeners: Vec<u64> = [tcp(), tcp6()]
+        .into_iter()
+        .flat_map(Result::unwrap_or_default)
+        .filter(|socket| socket.state == TcpState::Listen && socket.local_address.port() == address.port())
+        .map(|socket| socket.inode)
         .collect();
-    let sockets: Vec<String> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
-    if sockets.is_empty() {
-        return None;
-    }
-    let pids =
-        fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.into_iter().find(|pid| has_open(*pid, &sockets))
+    let owner = all_processes().ok()?.flatten().find(|process| {
+        let mut files = process.fd().into_iter().flatten().flatten();
+        files.any(|file| matches!(file.target, FDTarget::Socket(inode) if listeners.contains(&inode)))
+    })?;
+    u32::try_from(owner.pid).ok()
 }
 
-/// Returns the socket inode from a line of `/proc/net/tcp`, if the line describes a listener on `port`.
-fn listener(line: &str, port: u16) -> Option<&str> {
-    const LISTEN: &str = "0A";
-    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let (_, hexadecimal) = fields.get(1)?.rsplit_once(':')?;
-    let found = u16::from_str_radix(hexadecimal, 16).ok()? == port && *fields.get(3)? == LISTEN;
-    found.then(|| fields.get(9).copied()).flatten()
-}
-
-fn has_open(pid: u32, sockets: &[String]) -> bool {
-    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    let opened = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
-    opened.into_iter().any(|file| sockets.iter().any(|socket| file.as_os_str() == socket.as_str()))
+/// Finds no process, because only Linux lists the owners of sockets.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn listening_at(_address: SocketAddr) -> Option<u32> {
+    None
 }
 
 /// Raises the open file limit to the hard limit, for this process and its future children.
@@ -164,18 +157,7 @@ mod tests {
         assert_eq!(listening_at(address), Some(std::process::id()));
         let elsewhere = SocketAddr::from(([192, 0, 2, 1], address.port()));
         assert_eq!(listening_at(elsewhere), None);
-    }
-
-    #[test]
-    fn only_listeners_of_the_port_count() {
-        let line = |state| {
-            format!(
-                "   0: 0100007F:075B 00000000:0000 {state} 00000000:00000000 00:00000000 00000000 0 0 4711 1 0 100"
-            )
-        };
-        assert_eq!(listener(&line("0A"), 1883), Some("4711"));
-        assert_eq!(listener(&line("0A"), 1884), None);
-        assert_eq!(listener(&line("01"), 1883), None);
-        assert_eq!(listener("  sl  local_address rem_address   st", 1883), None);
+        let client = std::net::TcpStream::connect(address).unwrap();
+        assert_eq!(listening_at(client.local_addr().unwrap()), None, "a connected socket is not a listener");
     }
 }
