@@ -44,6 +44,8 @@ impl fmt::Display for SecretFile {
 pub struct Secret {
     file: SecretFile,
     bytes: Vec<u8>,
+    /// The decoded bytes, if they are text.
+    text: Option<String>,
 }
 
 impl fmt::Debug for Secret {
@@ -62,10 +64,9 @@ impl Secret {
     /// Returns the contents without the byte-order mark and the trailing line breaks that editors add.
     ///
     /// # Errors
-    /// Fails if they are empty or not UTF-8.
+    /// Fails if they are empty or not text.
     pub fn text(&self) -> Result<&str, Failure> {
-        let text = str::from_utf8(&self.bytes).unwrap_or_default().trim_end_matches(['\r', '\n']);
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = self.text.as_deref().unwrap_or_default().trim_end_matches(['\r', '\n']);
         if text.is_empty() {
             return Err(Failure::configuration(format!("the file {} is empty or not UTF-8 text", self.file)));
         }
@@ -111,7 +112,7 @@ impl Secrets {
         let path = self.directory.join(&file.0);
         let bytes = external::read(path.display(), read).await.unwrap_or_else(|error| Err(error.to_string()));
         let bytes = bytes.map_err(|cause| Failure::configuration(format!("cannot read {file}: {cause}")))?;
-        Ok(Secret { file: file.clone(), bytes })
+        Ok(Secret { file: file.clone(), text: zwerm_credentials::text::read(&bytes), bytes })
     }
 
     fn read_once(&self, file: &SecretFile) -> Result<Vec<u8>, String> {

@@ -2,22 +2,14 @@
 
 use std::borrow::Cow;
 
+use encoding_rs::UTF_8;
 use stringprep::tables;
 
 /// Decodes UTF-8 with an optional byte-order mark, or UTF-16 with one. Returns `None` for anything else.
 #[must_use]
 pub fn read(bytes: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks();
-        let units: Vec<u16> = units.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    match bytes {
-        [0xef, 0xbb, 0xbf, text @ ..] => String::from_utf8(text.to_vec()).ok(),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        text => String::from_utf8(text.to_vec()).ok(),
-    }
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    (!is_malformed).then(|| text.into_owned())
 }
 
 /// Normalizes a name or password with SASLprep (RFC 4013). SASLprep is based on the Unicode of 2002, so it rejects
@@ -38,7 +30,7 @@ mod tests {
 
     #[test]
     fn files_are_read_as_editors_save_them() {
-        let text = "anna:é\r\n";
+        let text = "anna:é😀\u{fffd}\r\n";
         let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
         let saved = [
             text.as_bytes().to_vec(),
@@ -49,7 +41,7 @@ mod tests {
         for bytes in saved {
             assert_eq!(read(&bytes).as_deref(), Some(text), "{bytes:x?}");
         }
-        for neither in [&b"anna:\xe9"[..], b"\xff\xfea", b"\xff\xfe\x00\xd8"] {
+        for neither in [&b"anna:\xe9"[..], b"\xef\xbb\xbfanna:\xe9", b"\xff\xfea", b"\xff\xfe\x00\xd8"] {
             assert_eq!(read(neither), None, "{neither:x?}");
         }
     }

@@ -13,6 +13,7 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use zwerm_authn::{AuthBackend, AuthTransport, HttpSettings, ServiceResponse};
 use zwerm_config::HttpAuthConfig;
 use zwerm_credentials::backend::{Method, Purpose, Request};
+use zwerm_credentials::text;
 use zwerm_http_client::{Endpoint, Url};
 use zwerm_runtime::external;
 
@@ -49,8 +50,10 @@ impl TokenFile {
 
 async fn read_token(path: PathBuf) -> Result<String, String> {
     let shown = path.display().to_string();
-    let token = external::read(&shown, move || std::fs::read_to_string(path)).await;
-    token.and_then(|token| token).map_err(|error| format!("auth.http.token_file: {shown}: {error}"))
+    let bytes = external::read(&shown, move || std::fs::read(path)).await;
+    let bytes =
+        bytes.and_then(|bytes| bytes).map_err(|error| format!("auth.http.token_file: {shown}: {error}"))?;
+    text::read(&bytes).ok_or_else(|| format!("auth.http.token_file: {shown} is not UTF-8 text"))
 }
 
 /// Creates the client for the authentication backend, or returns `None` if none is configured.
@@ -125,7 +128,7 @@ mod tests {
     async fn request_is_posted_with_the_token() {
         let dir = tempfile::tempdir().unwrap();
         let token_file = dir.path().join("token");
-        std::fs::write(&token_file, "a secret\n").unwrap();
+        std::fs::write(&token_file, "\u{feff}a secret\r\n").unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/mqtt/auth", listener.local_addr().unwrap());
         let endpoint =

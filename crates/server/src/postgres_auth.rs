@@ -11,6 +11,7 @@ use zwerm_authn::{BackendError, Database, PostgresBackend, PostgresSettings, Row
 use zwerm_config::{AclNoMatch, PostgresAuthConfig};
 use zwerm_connector_postgres::{Pool, PoolSettings, QueryError};
 use zwerm_credentials::backend::Purpose;
+use zwerm_credentials::text;
 use zwerm_transport::{ClientIdentity, certificates, private_key};
 
 #[derive(Debug)]
@@ -53,7 +54,8 @@ pub(crate) fn backend(config: &PostgresAuthConfig) -> anyhow::Result<Option<Arc<
 fn check_files(config: &PostgresAuthConfig) -> anyhow::Result<()> {
     if let Some(file) = &config.password_file {
         let subject = format!("auth.postgres.password_file: {}", file.display());
-        let password = std::fs::read_to_string(file).with_context(|| format!("{subject} cannot be read"))?;
+        let bytes = std::fs::read(file).with_context(|| format!("{subject} cannot be read"))?;
+        let password = text::read(&bytes).with_context(|| format!("{subject} is not UTF-8 text"))?;
         anyhow::ensure!(!password.trim().is_empty(), "{subject} is empty");
     }
     if let Some(file) = &config.ca {

@@ -8,15 +8,18 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-/// The normalized text of a PEM file, with trimmed lines.
-pub(crate) struct Pem(Vec<u8>);
+use encoding_rs::UTF_8;
+
+/// The contents of a PEM file.
+pub(crate) struct Pem {
+    /// The trimmed lines that are not empty.
+    text: String,
+    is_der: bool,
+}
 
 /// The delimiters before and after a section label.
-const BEGIN: &[u8] = b"-----BEGIN ";
-const DASHES: &[u8] = b"-----";
-
-/// The UTF-8 byte-order mark, which some editors add.
-const BOM: &[u8] = b"\xef\xbb\xbf";
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
 
 impl Pem {
     /// Reads and normalizes a file without validating it.
@@ -29,59 +32,45 @@ impl Pem {
 
     /// Normalizes the contents of a file.
     pub(crate) fn new(bytes: &[u8]) -> Self {
-        let decoded = zwerm_credentials::text::read(bytes);
-        // Keep bytes that are not text, because they may be DER.
-        let text = decoded.as_ref().map_or(bytes, String::as_bytes);
-        let mut lines = Vec::with_capacity(text.len() + 1);
-        for line in text.split(|byte| matches!(byte, b'\n' | b'\r')) {
-            let line = trim_line(line);
-            // Split lines where two files were concatenated without a newline.
-            let joined = line.windows(BEGIN.len()).position(|part| part == BEGIN).unwrap_or(0);
-            let (before, line) = line.split_at(joined);
-            for line in [trim_line(before), line].into_iter().filter(|line| !line.is_empty()) {
-                lines.extend_from_slice(line);
-                lines.push(b'\n');
-            }
+        // Comments may be in any encoding. Inside a section, a replacement character is invalid Base64.
+        let (decoded, ..) = UTF_8.decode(bytes);
+        // Where files were concatenated, a section can start in the middle of a line, or after a byte-order mark.
+        let separated = decoded.replace(BEGIN, &format!("\n{BEGIN}"));
+        let lines = separated.split(['\n', '\r', '\u{feff}']).map(str::trim_ascii);
+        Self {
+            text: lines.filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect(),
+            is_der: matches!(bytes, [0x30, 0x80..=0x84, ..]),
         }
-        Self(lines)
     }
 
     /// Returns the normalized text.
     pub(crate) fn text(&self) -> &[u8] {
-        &self.0
+        self.text.as_bytes()
     }
 
     /// Returns the labels of the first few sections.
     pub(crate) fn sections(&self) -> Sections {
-        let labels = self.0.split(|byte| *byte == b'\n').filter_map(|line| {
+        let labels = self.text.lines().filter_map(|line| {
             let label = line.strip_prefix(BEGIN)?.strip_suffix(DASHES)?;
             // Escape and truncate, because the file may contain anything.
-            Some(label.escape_ascii().take(MAX_LABEL_LEN).map(char::from).collect())
+            Some(label.as_bytes().escape_ascii().take(MAX_LABEL_LEN).map(char::from).collect())
         });
         Sections(labels.take(MAX_LABELS).collect())
     }
 
     /// Returns whether the file contains an encrypted private key.
     pub(crate) fn is_encrypted(&self) -> bool {
-        let mut lines = self.0.split(|byte| *byte == b'\n');
-        lines.any(|line| {
-            line == b"-----BEGIN ENCRYPTED PRIVATE KEY-----"
-                || line.starts_with(b"Proc-Type:") && line.ends_with(b"ENCRYPTED")
+        self.text.lines().any(|line| {
+            line == "-----BEGIN ENCRYPTED PRIVATE KEY-----"
+                || line.starts_with("Proc-Type:") && line.ends_with("ENCRYPTED")
         })
     }
 
     /// Returns whether the file starts like a DER certificate or key: an ASN.1 SEQUENCE with a long-form or indefinite
     /// length.
     pub(crate) fn is_der(&self) -> bool {
-        matches!(self.0.as_slice(), [0x30, 0x80..=0x84, ..])
+        self.is_der
     }
-}
-
-/// Strips whitespace and byte-order marks from both ends of a line.
-fn trim_line(line: &[u8]) -> &[u8] {
-    let line = line.trim_ascii();
-    let line = line.strip_prefix(BOM).unwrap_or(line);
-    line.strip_suffix(BOM).unwrap_or(line).trim_ascii()
 }
 
 const MAX_LABEL_LEN: usize = 40;
@@ -134,6 +123,17 @@ mod tests {
         for case in cases {
             assert_eq!(normalized(&case), PLAIN, "{}", case.escape_ascii());
         }
+    }
+
+    #[test]
+    fn a_byte_that_is_not_text_is_harmless_only_outside_a_section() {
+        use rustls::pki_types::CertificateDer;
+        use rustls::pki_types::pem::PemObject as _;
+
+        let parse = |bytes: &[u8]| CertificateDer::from_pem_slice(Pem::new(bytes).text()).ok();
+        let commented = b"B\xfcro\n-----BEGIN CERTIFICATE-----\nMDEy\n-----END CERTIFICATE-----\n";
+        assert_eq!(parse(commented).as_deref(), Some(&b"012"[..]));
+        assert_eq!(parse(b"-----BEGIN CERTIFICATE-----\nMD\xfcEy\n-----END CERTIFICATE-----\n"), None);
     }
 
     #[test]

@@ -86,7 +86,9 @@ async fn only_regular_files_of_limited_size_are_read() {
 #[tokio::test]
 async fn text_loses_only_what_editors_add_and_debug_hides_it() {
     let (_root, path, secrets) = directory();
-    let table: [(&[u8], _); 4] = [
+    let table: [(&[u8], _); 6] = [
+        (b"\xff\xfep\0\xe4\0\r\0\n\0", Some("pä")),
+        (b"p\xe4", None),
         (b"\xef\xbb\xbf a b \r\n", Some(" a b ")),
         (b"a\nb\n\n", Some("a\nb")),
         (b"\n", None),

@@ -34,6 +34,7 @@ impl Acl {
             if dialect.version == Some(Version::V2_1) { Substitution::Levels } else { Substitution::Parts };
         let mut acl = Self::default();
         let mut user = None;
+        let mut is_user_valid = true;
         for line in read(file)? {
             // A trailing tab is harmless, but a tab does not separate words.
             let text = line.text.trim_end();
@@ -44,7 +45,11 @@ impl Acl {
                 "user" if trimmed(rest).is_empty() => {
                     return Err(line.location.error("user requires a name"));
                 }
-                "user" => user = Some(trimmed(rest).to_owned()),
+                "user" => {
+                    user = Some(trimmed(rest).to_owned());
+                    is_user_valid = check_user(&line, report);
+                }
+                "topic" if !is_user_valid => {}
                 "topic" | "pattern" => {
                     let is_pattern = word == "pattern";
                     let fills = if is_pattern { patterns } else { Substitution::Nothing };
@@ -115,6 +120,16 @@ impl Acl {
             None => &mut self.anonymous,
         }
     }
+}
+
+/// Returns whether a `user` line has a name that a client can send, and reports it otherwise.
+pub(super) fn check_user(line: &Line, report: &mut Report) -> bool {
+    if !line.is_utf8 {
+        let explanation =
+            "The name is not valid UTF-8, so no client could log in with it. Its rules are not imported.";
+        report.note(Severity::Attention, &line.location, &line.text, explanation);
+    }
+    line.is_utf8
 }
 
 /// Parses the rest of a `topic` or `pattern` line. Returns `None` if the line is left out, because it had no effect or

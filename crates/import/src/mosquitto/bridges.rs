@@ -266,7 +266,7 @@ impl Bridge<'_> {
 /// Reads a file, or those files of a directory that OpenSSL uses: the ones named after a hash, such as `4042bcee.0`.
 fn pem(path: &Path) -> Result<String, String> {
     let read =
-        |file: &Path| load(file).map(|bytes| format!("{}\n", String::from_utf8_lossy(&bytes).trim_end()));
+        |file: &Path| load(file).map(|bytes| format!("{}\n", encoding_rs::UTF_8.decode(&bytes).0.trim_end()));
     let Ok(entries) = fs::read_dir(path) else { return read(path).map_err(|error| error.to_string()) };
     let is_hash = |name: &str| {
         name.split_once('.')

@@ -223,6 +223,7 @@ impl Settings {
             let plugin = cursor.plugin.and_then(|index| self.plugins.get_mut(index));
             let plugin = plugin
                 .ok_or_else(|| line.location.error(format!("{name} must follow a plugin directive")))?;
+            line.require_utf8()?;
             plugin.options.insert(option.to_owned(), directive_or_empty(line, value));
             return Ok(());
         }
@@ -350,8 +351,8 @@ impl Key {
         if self.value_type != ValueType::Text {
             // A comment in any encoding may follow.
             parsed.value = parsed.value.split(' ').next().unwrap_or_default().to_owned();
-        } else if !line.is_utf8 {
-            return Err(line.location.error("is not valid UTF-8; save the file as UTF-8"));
+        } else {
+            line.require_utf8()?;
         }
         if self.value_type == ValueType::Flag
             && !matches!(parsed.value.as_str(), "true" | "false" | "1" | "0")

@@ -4,6 +4,8 @@
 
 use std::path::Path;
 
+use encoding_rs::UTF_8;
+
 use super::super::file::load;
 use super::super::report::{ImportError, Location};
 
@@ -14,6 +16,17 @@ pub(super) struct Line {
     pub(super) text: String,
     /// Whether the line is valid UTF-8. If not, `text` contains replacement characters.
     pub(super) is_utf8: bool,
+}
+
+impl Line {
+    /// Fails if the line has invalid bytes, which would otherwise change a name or a password.
+    pub(super) fn require_utf8(&self) -> Result<(), ImportError> {
+        if self.is_utf8 {
+            Ok(())
+        } else {
+            Err(self.location.error("is not valid UTF-8; save the file as UTF-8"))
+        }
+    }
 }
 
 /// Reads all lines of a file.
@@ -29,26 +42,18 @@ pub(super) fn read(file: &Path) -> Result<Vec<Line>, ImportError> {
 /// Decodes and splits a file. It accepts byte-order marks and UTF-16, which editors add and mosquitto rejects, as well
 /// as Latin-1 comments, which mosquitto accepts.
 fn lines(source: &Location, bytes: &[u8]) -> Option<Vec<Line>> {
-    let location = |line| Location { line, ..source.clone() };
-    let end = ['\r', '\n'];
-    if let Some(text) = zwerm_credentials::text::read(bytes) {
-        // Classic Mac files end their lines with CR only.
-        let is_classic_mac = text.contains('\r') && !text.contains('\n');
-        let lines = (1..).zip(text.split(if is_classic_mac { '\r' } else { '\n' })).map(|(line, text)| {
-            Line { location: location(line), text: text.trim_end_matches(end).to_owned(), is_utf8: true }
-        });
-        return (!text.contains('\0')).then(|| lines.collect());
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    if text.contains('\0') || (is_malformed && encoding != UTF_8) {
+        return None;
     }
-    let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
-    let lines = (1..).zip(bytes.split(|byte| *byte == b'\n')).map(|(line, bytes)| {
-        let text = String::from_utf8_lossy(bytes);
-        Line {
-            location: location(line),
-            is_utf8: std::str::from_utf8(bytes).is_ok(),
-            text: text.trim_end_matches(end).to_owned(),
-        }
+    // Classic Mac files end their lines with CR only.
+    let separator = if text.contains('\n') { '\n' } else { '\r' };
+    let lines = (1..).zip(text.split(separator)).map(|(line, text)| Line {
+        location: Location { line, ..source.clone() },
+        text: text.trim_end_matches('\r').to_owned(),
+        is_utf8: !(is_malformed && text.contains(char::REPLACEMENT_CHARACTER)),
     });
-    (!is_utf16 && !bytes.contains(&0)).then(|| lines.collect())
+    Some(lines.collect())
 }
 
 /// Splits off the first word. Only spaces separate words, so a tab is part of one.
@@ -95,7 +100,19 @@ mod tests {
             "\u{feff}user anna\r\ntopic a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(texts(&utf16).unwrap(), plain);
         assert_eq!(texts(&utf16[2..]), None);
+        assert_eq!(texts(&utf16[..utf16.len() - 1]), None);
         assert_eq!(texts(b"# b\xfcro\r\nuser anna\r\n").unwrap(), ["# b\u{fffd}ro", "user anna", ""]);
+    }
+
+    #[test]
+    fn only_lines_with_invalid_bytes_are_marked() {
+        let source = Location::from_file(Path::new("f"));
+        let marks = |bytes: &[u8]| -> Vec<bool> {
+            lines(&source, bytes).unwrap().iter().map(|line| line.is_utf8).collect()
+        };
+        assert_eq!(marks(b"# b\xfcro\nuser b\xc3\xbcro\nuser b\xfcro"), [false, true, false]);
+        assert_eq!(marks(b"# b\xfcro\ruser anna"), [false, true]);
+        assert_eq!(marks("user \u{fffd}".as_bytes()), [true]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::json;
 use zwerm_api_types::{NewMessage, Properties, Published};
+use zwerm_credentials::text;
 use zwerm_terminal::{count, note, one_line, print, print_json};
 use zwerm_wire::TopicName;
 
@@ -72,8 +73,8 @@ struct LinePayload {
 }
 
 impl Line {
-    fn parse(text: &[u8]) -> anyhow::Result<Self> {
-        let line = serde_json::from_slice(text).map_err(|error| anyhow!(shorten(&error.to_string())));
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        let line = serde_json::from_str(text).map_err(|error| anyhow!(shorten(&error.to_string())));
         line.context("expected a JSON object as `zwerm ctl retained export` writes it")
     }
 
@@ -132,9 +133,10 @@ fn lines(file: &Path) -> anyhow::Result<impl Iterator<Item = anyhow::Result<(u64
     });
     Ok(lines.zip(1_u64..).filter_map(move |(line, number)| {
         let parsed = match &line {
-            Ok(line) => match line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii() {
-                [] => return None,
-                text => Line::parse(text),
+            Ok(line) => match text::read(line).as_deref().map(str::trim_ascii) {
+                None => Err(anyhow!("invalid UTF-8; save the file as UTF-8")),
+                Some("") => return None,
+                Some(text) => Line::parse(text),
             },
             Err(error) => Err(anyhow!("{error}")),
         };
@@ -270,7 +272,7 @@ mod tests {
     fn parsed(changes: &serde_json::Value) -> anyhow::Result<Option<NewMessage>> {
         let mut line = json!({"topic": "a", "qos": 1, "payload": {"text": "on"}});
         line.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-        Line::parse(line.to_string().as_bytes())?.into_message(10_000)
+        Line::parse(&line.to_string())?.into_message(10_000)
     }
 
     #[test]
@@ -291,6 +293,19 @@ mod tests {
             let error = parsed(&changes).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored_and_another_encoding_is_an_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let line =
+            |topic: &[u8]| [br#"{"qos":0,"payload":{"text":"on"},"topic":""#, topic, b"\"}\r\n"].concat();
+        let contents = [b"\xef\xbb\xbf".to_vec(), line("büro".as_bytes()), line(b"b\xfcro")].concat();
+        std::fs::write(&file, contents).unwrap();
+        let mut lines = lines(file.path()).unwrap();
+        assert_eq!(lines.next().unwrap().unwrap().1.topic, "büro");
+        let error = format!("{:#}", lines.next().unwrap().err().unwrap());
+        assert!(error.ends_with("line 2: invalid UTF-8; save the file as UTF-8"), "{error}");
     }
 
     #[test]

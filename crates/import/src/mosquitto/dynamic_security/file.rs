@@ -78,7 +78,8 @@ impl File {
     /// # Errors
     /// Fails if it cannot be read or is not a JSON object.
     pub(super) fn read(file: &Path) -> Result<Self, ImportError> {
-        let lines: Vec<_> = read(file)?.into_iter().map(|line| line.text).collect();
+        let lines = read(file)?.into_iter().map(|line| line.require_utf8().map(|()| line.text));
+        let lines = lines.collect::<Result<Vec<_>, _>>()?;
         // The plugin ignores whatever follows the first value.
         let first = serde_json::Deserializer::from_str(&lines.join("\n")).into_iter::<Value>().next();
         let root =

@@ -10,6 +10,7 @@ use zwerm_access::{Action, Effect, Subject};
 use zwerm_credentials::Credential;
 
 use crate::draft::Draft;
+use crate::mosquitto::acl::check_user;
 use crate::mosquitto::closure::{Conditional, append, expressible, multi_level_denials, unconditional};
 use crate::mosquitto::settings::Settings;
 use crate::mosquitto::text::read;
@@ -131,6 +132,7 @@ impl Rules {
 fn entries(file: &Path, report: &mut Report) -> Result<Vec<(Option<String>, AclItem)>, ImportError> {
     let mut entries = Vec::new();
     let mut user = None;
+    let mut is_user_valid = true;
     for line in read(file)? {
         let text = line.text.trim();
         let invalid = || {
@@ -142,10 +144,12 @@ fn entries(file: &Path, report: &mut Report) -> Result<Vec<(Option<String>, AclI
             _ if text.is_empty() || text.starts_with('#') => continue,
             Some(("user", name)) => {
                 user = Some(name.trim().to_owned());
+                is_user_valid = check_user(&line, report);
                 continue;
             }
             // No message has such a topic.
             _ if !line.is_utf8 => continue,
+            Some(("topic", _)) if !is_user_valid => continue,
             Some(("topic", rest)) => (user.clone(), rest.trim()),
             Some(("pattern", rest)) => (None, rest.trim()),
             _ => return Err(invalid()),

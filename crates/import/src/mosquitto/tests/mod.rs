@@ -307,7 +307,7 @@ fn acl_lines_are_parsed_like_mosquitto() {
             ["anonymous", "everyone"].iter().flat_map(|role| imported.policy.roles[*role].rules.clone());
         Ok::<_, String>(rules.map(|rule| rule.to_toml()).collect::<Vec<_>>())
     };
-    let table: [(&[u8], &str); 9] = [
+    let table: [(&[u8], &str); 11] = [
         (b"  topic read a  \t\r\n\t\r\n", r#"{ allow = "subscribe", topic = "a" }"#),
         (b"topic read", r#"{ allow = "all", topic = "read" }"#),
         (b"topic  write   my topic", r#"{ allow = "publish", topic = "my topic" }"#),
@@ -316,6 +316,8 @@ fn acl_lines_are_parsed_like_mosquitto() {
         (b"user an na\ntopic a", r#"{ allow = "all", topic = "a", user = "an na" }"#),
         (b"topic read\ta", ""),
         (b"# b\xfcro\ntopic b\xfcro/#", ""),
+        (b"user b\xfcro\ntopic a", ""),
+        (b"user b\xfcro\ntopic a\nuser anna\ntopic b", r#"{ allow = "all", topic = "b", user = "anna" }"#),
         (b"topic $share/g/a", ""),
     ];
     for (text, expected) in table {
@@ -325,6 +327,23 @@ fn acl_lines_are_parsed_like_mosquitto() {
     for text in ["topic my topic", "topic\tread a", "user", "topic", "topic a/#/b", "who anna"] {
         let error = acl(text.as_bytes()).unwrap_err();
         assert!(error.contains("/acl:1: "), "{text}: {error}");
+    }
+}
+
+#[test]
+fn a_password_or_name_in_another_encoding_is_an_error() {
+    let table: [(&[u8], &str); 2] = [
+        (b"auth_plugin go-auth.so\nauth_opt_pg_password b\xfcro\n", "/mosquitto.conf:2: "),
+        (b"plugin mosquitto_dynamic_security.so\nplugin_opt_config_file users.json\n", "/users.json:2: "),
+    ];
+    for (configuration, location) in table {
+        let dir = tempfile::tempdir().unwrap();
+        let old = dir.path().join("old");
+        fs::create_dir(&old).unwrap();
+        fs::write(old.join("mosquitto.conf"), [configuration, b"listener 1883\n"].concat()).unwrap();
+        fs::write(old.join("users.json"), b"{\"clients\":\n[{\"username\": \"b\xfcro\"}]}").unwrap();
+        let error = import_from(dir, None).err().unwrap();
+        assert!(error.contains(location) && error.contains("is not valid UTF-8"), "{error}");
     }
 }
 
