@@ -1,8 +1,8 @@
 //! The commands and generated pages of the manual.
 
+mod exit_codes;
 mod metrics_reference;
 mod pub_sub;
 mod recipes;
-mod releases;
 mod tutorial;
 mod up;

@@ -13,7 +13,6 @@ mod passwd;
 mod peer_auth;
 mod policy_file;
 pub(crate) mod postgres_auth;
-mod releases;
 mod revocation;
 mod revocation_lists;
 mod shared_addresses;

@@ -5,6 +5,7 @@ mod decisions;
 mod deliveries;
 mod doubts;
 mod outages;
+mod replies;
 mod requests;
 pub(crate) mod service;
 

@@ -1,10 +1,9 @@
 //! The retained messages of a bridge to a mosquitto with its default limits. `model` combines the faults at random.
 //!
-//! `control` runs the `scenarios` with mosquitto's own bridge too, and `releases` with the earlier binaries.
+//! `control` runs the `scenarios` with mosquitto's own bridge too.
 
 mod control;
 mod model;
-mod releases;
 mod scenarios;
 
 use std::collections::BTreeMap;

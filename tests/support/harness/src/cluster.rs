@@ -170,8 +170,12 @@ impl Cluster {
         self.finish().await
     }
 
-    /// Signals all nodes before it waits for any, so that none waits for the others to regain their quorum.
-    async fn terminate_all(&mut self) -> Result<()> {
+    /// Stops every running node with SIGTERM. It signals all nodes before it waits for any, so that none waits for the
+    /// others to regain their quorum.
+    ///
+    /// # Errors
+    /// Fails if a node does not exit with code 0.
+    pub async fn terminate_all(&mut self) -> Result<()> {
         self.nodes.iter().filter_map(Node::pid).try_for_each(|pid| send_signal(pid, Signal::TERM))?;
         for (node, number) in self.nodes.iter_mut().zip(1..).filter(|(node, _)| node.is_started()) {
             let status = node.wait_for_exit(2 * DEADLINE).await?;

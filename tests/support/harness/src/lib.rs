@@ -26,7 +26,6 @@ mod percentile;
 mod ports;
 mod program;
 pub mod raw;
-pub mod releases;
 pub mod rolling_load;
 mod skip;
 mod wait;
@@ -43,8 +42,8 @@ pub use mosquitto::{MosquittoSub, mosquitto_pub, mosquitto_rr};
 pub use node::{Node, Transport, send_signal};
 pub use panics::{InjectedBug, check_log_for_panics, find_panic};
 pub use paths::{
-    chromium, clients_dir, deploy_python, installed_python, mosquitto_installation, node_js, python,
-    repository, zwerm_binary,
+    chromium, clients_dir, deploy_python, installed_python, mosquitto_installation, node_js,
+    previous_release, python, repository, zwerm_binary,
 };
 pub use percentile::percentile;
 pub use ports::PortBlock;

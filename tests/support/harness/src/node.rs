@@ -190,7 +190,7 @@ impl Node {
         self.launcher = command.iter().map(|word| (*word).to_owned()).collect();
     }
 
-    /// Makes later starts use another binary, such as an earlier release. Pass [`zwerm_binary`] to switch back.
+    /// Makes later starts use another binary, such as the previous release. Pass [`zwerm_binary`] to switch back.
     pub fn set_binary(&mut self, path: impl Into<PathBuf>) {
         self.binary = Some(path.into());
     }

@@ -9,9 +9,6 @@ use anyhow::{Context, Result, bail};
 /// the first, for a panic before logging starts.
 const MARKERS: [&str; 2] = ["panicked at", "an essential task ended"];
 
-/// Releases up to 0.3.0 log a panic with this text.
-const RELEASED_MARKER: &str = "a task panicked";
-
 /// Returns the first line of a log that reports a panic or the end of an essential task.
 #[must_use]
 pub fn find_panic(log: &str) -> Option<&str> {
@@ -36,7 +33,7 @@ pub(crate) fn find_panic_outside_sled(log: &str) -> Option<&str> {
 }
 
 fn reports_bug(line: &str) -> bool {
-    MARKERS.iter().any(|marker| line.contains(marker)) || line.contains(RELEASED_MARKER)
+    MARKERS.iter().any(|marker| line.contains(marker))
 }
 
 fn is_sled_panic(line: &str) -> bool {

@@ -43,6 +43,16 @@ pub fn zwerm_binary() -> Result<PathBuf> {
     })
 }
 
+/// Returns the binary of the previous release: `ZWERM_RELEASE_BIN`, which `./tests/run --full` sets to the output of
+/// `tests/tools/previous-release`.
+///
+/// # Errors
+/// Fails if the variable is not set.
+pub fn previous_release() -> Result<PathBuf> {
+    let path = env::var_os("ZWERM_RELEASE_BIN").map(PathBuf::from);
+    path.context("ZWERM_RELEASE_BIN is not set; use ./tests/run --full")
+}
+
 /// Returns the directory `target/PROFILE` that an executable is in, at any depth.
 pub(crate) fn profile_dir(program: &Path) -> Option<&Path> {
     program.ancestors().find(|dir| dir.join(".cargo-lock").is_file())

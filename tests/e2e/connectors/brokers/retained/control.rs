@@ -3,7 +3,6 @@
 //! The scenarios with a cleared command are left out, because mosquitto's bridge repeats it on every connection.
 
 use anyhow::{Context as _, Result, ensure};
-use zwerm_harness::releases::Binary;
 
 use super::scenarios::{
     ACL_BY_CLIENT_ID, CHANGE_AT_DESTINATION, EMPTY_RESTART, FIRST_QOS0_VALUE, MIGRATION, OUTAGE,
@@ -24,11 +23,8 @@ const TABLE: [(Scenario, &str); 8] = [
 ];
 
 async fn compare(scenario: Scenario, control_result: &str, protocol: &str) -> Result<()> {
-    let binary = Binary::current()?;
-    let (control, trial) = tokio::try_join!(
-        Trial::with_mosquitto(scenario),
-        Trial::with_zwerm(scenario, &binary, protocol, &[])
-    )?;
+    let (control, trial) =
+        tokio::try_join!(Trial::with_mosquitto(scenario), Trial::with_zwerm(scenario, protocol))?;
     control.expect(control_result).await.context("mosquitto's bridge")?;
     trial.expect(scenario.result).await?;
     let reported = trial.alarm().await?.unwrap_or_default();

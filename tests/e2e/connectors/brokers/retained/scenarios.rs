@@ -1,4 +1,4 @@
-//! Histories of one-way topics, and how to run them with a zwerm binary or with mosquitto as the bridge.
+//! Histories of one-way topics, and how to run them with zwerm or with mosquitto as the bridge.
 //!
 //! Start at [`Trial::run`].
 
@@ -7,10 +7,9 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use zwerm_api_types::ConnectorState;
-use zwerm_harness::releases::Binary;
-use zwerm_harness::{DEADLINE, QoS, Signal, until_ok};
+use zwerm_harness::{DEADLINE, QoS, Signal, previous_release, until_ok};
 
-use self::Step::{Agree, Command, Connect, Cut, Edit, Here, LoseRemoteData, There, ThereQos0, Upgrade};
+use self::Step::{Agree, Command, Connect, Cut, Edit, Here, LoseRemoteData, Restart, There, ThereQos0};
 use super::{NAME, connect, describe_values, events, store, wait_for_values};
 use crate::connectors::brokers::remote::Remote;
 use crate::connectors::brokers::systems::mosquitto;
@@ -31,7 +30,7 @@ const PARTLY_OWN_CLIENT_ID: &str = "topic readwrite out/#\ntopic read in/all/#\n
 
 /// One event of a history. Values are in the notation of [`store`].
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Step {
+enum Step {
     Here(&'static str),
     There(&'static str),
     ThereQos0(&'static str),
@@ -43,13 +42,13 @@ pub(super) enum Step {
     LoseRemoteData,
     /// Replaces the client ID and the entries of a zwerm bridge.
     Edit(&'static str),
-    /// Restarts zwerm with the current binary.
-    Upgrade,
+    /// Restarts the zwerm node.
+    Restart,
     /// Publishes a remote message without RETAIN, and counts its local deliveries.
     Command,
 }
 
-/// A history, and its result with the current binary in the notation of [`Trial::result`].
+/// A history, and its result with zwerm in the notation of [`Trial::result`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
@@ -137,7 +136,7 @@ pub(super) const CHANGE_AT_DESTINATION: Scenario = Scenario {
     ],
     result: "here: out/a=open; there: out/a=closed; alarm: out/a",
 };
-pub(super) const CLEARED_COMMANDS: Scenario = Scenario {
+const CLEARED_COMMANDS: Scenario = Scenario {
     name: "cleared commands, and narrower filters",
     acl: OPEN,
     steps: &[
@@ -151,7 +150,7 @@ pub(super) const CLEARED_COMMANDS: Scenario = Scenario {
     ],
     result: "here: out/gate=open; there: in/site/gate=open",
 };
-pub(super) const WIDER_FILTERS: Scenario = Scenario {
+const WIDER_FILTERS: Scenario = Scenario {
     name: "cleared commands, and wider filters",
     acl: OPEN,
     steps: &[
@@ -164,7 +163,7 @@ pub(super) const WIDER_FILTERS: Scenario = Scenario {
     ],
     result: "here: more/door=1 other/gate=1 out/door=open; there: in/gate=open more/door=1 other/gate=1",
 };
-pub(super) const CLEARED_QOS0_COMMAND: Scenario = Scenario {
+const CLEARED_QOS0_COMMAND: Scenario = Scenario {
     name: "a cleared QoS 0 command, and an outage",
     acl: OPEN,
     steps: &[
@@ -178,27 +177,27 @@ pub(super) const CLEARED_QOS0_COMMAND: Scenario = Scenario {
     ],
     result: "here: in/a=1; there: in/a=1 in/gate=open",
 };
-pub(super) const EDITED_FILTER: Scenario = Scenario {
+const EDITED_FILTER: Scenario = Scenario {
     name: "a command after an edit of in",
     acl: OPEN,
     steps: &[Here("out/a=1"), Connect, Agree("out/a=1"), Edit(NARROWER), Command],
     result: "both: out/a=1; deliveries: 1",
 };
-pub(super) const NEW_CLIENT_ID: Scenario = Scenario {
+const NEW_CLIENT_ID: Scenario = Scenario {
     name: "a cleared command, and a new client ID",
     acl: OPEN,
     steps: &[Here("out/gate=open"), Connect, Agree("out/gate=open"), There("out/gate="), Edit(RENAMED)],
     result: "here: out/gate=open; there: ; alarm: out/gate",
 };
-pub(super) const UPGRADE: Scenario = Scenario {
-    name: "a cleared command, an upgrade and an edit",
+const RESTART: Scenario = Scenario {
+    name: "a cleared command, a restart and an edit",
     acl: OPEN,
     steps: &[
         Here("out/gate=open"),
         Connect,
         Agree("out/gate=open"),
         There("out/gate="),
-        Upgrade,
+        Restart,
         Edit(NARROWER),
         Command,
     ],
@@ -212,9 +211,8 @@ enum Near {
 }
 
 /// A node of zwerm.
-pub(super) struct Node {
-    pub(super) cluster: ConnectorCluster,
-    binary: &'static str,
+struct Node {
+    cluster: ConnectorCluster,
     /// The bridge's definition without its client ID and its entries.
     head: String,
     has_bridge: bool,
@@ -234,22 +232,17 @@ impl Node {
         })
     }
 
-    /// Waits for the connection, and for the comparison that each one starts in a bridge with `in`. 0.4.0 reports none.
+    /// Waits for the connection, and for the comparison that each one starts in a bridge with `in`.
     async fn wait_for_exchange(&self, comparisons: u64) -> Result<()> {
-        let has_exchanged =
-            |row: &_| self.binary == "0.4.0" || events(row, "retained_compared") > comparisons;
+        let has_exchanged = |row: &_| events(row, "retained_compared") > comparisons;
         self.cluster
             .wait_for(NAME, "the exchange", |row| row.state == ConnectorState::Running && has_exchanged(row))
             .await
             .map(drop)
     }
 
-    /// Restarts the node with another binary.
-    pub(super) async fn switch_to(&mut self, binary: &Binary) -> Result<()> {
-        let node = self.cluster.cluster.node_mut(1);
-        node.terminate(DEADLINE).await?;
-        node.set_binary(&binary.path);
-        self.binary = binary.name;
+    async fn restart(&mut self) -> Result<()> {
+        self.cluster.cluster.node_mut(1).terminate(DEADLINE).await?;
         self.cluster.restart(1).await?;
         self.wait_for_exchange(0).await
     }
@@ -275,23 +268,17 @@ async fn start_remote(scenario: Scenario) -> Result<(Remote, Relay)> {
 }
 
 impl Trial {
-    /// Runs a scenario with a zwerm binary, which has these settings.
-    pub(super) async fn with_zwerm(
-        scenario: Scenario,
-        binary: &Binary,
-        protocol: &str,
-        settings: &[&str],
-    ) -> Result<Self> {
+    /// Runs a scenario with zwerm's bridge.
+    pub(super) async fn with_zwerm(scenario: Scenario, protocol: &str) -> Result<Self> {
         let (remote, relay) = start_remote(scenario).await?;
-        let mut cluster = ConnectorCluster::configure(1, &[&["cluster.shards=1"], settings].concat())?;
-        cluster.cluster.node_mut(1).set_binary(&binary.path);
+        let mut cluster = ConnectorCluster::configure(1, &["cluster.shards=1"])?;
         cluster.cluster.run().await?;
         let head = format!(
             "[[connector]]\nname = '{NAME}'\ntype = 'mqtt'\naddress = 'mqtt://{}'\nuser = 'bridge'\n\
              protocol = '{protocol}'",
             relay.address()
         );
-        let near = Near::Zwerm(Box::new(Node { cluster, binary: binary.name, head, has_bridge: false }));
+        let near = Near::Zwerm(Box::new(Node { cluster, head, has_bridge: false }));
         Self { near, remote, relay, deliveries: None }.run(scenario).await
     }
 
@@ -316,7 +303,7 @@ impl Trial {
         [here, self.remote.address()]
     }
 
-    pub(super) fn node(&mut self) -> Result<&mut Node> {
+    fn node(&mut self) -> Result<&mut Node> {
         let Near::Zwerm(node) = &mut self.near else { bail!("only zwerm can take this step") };
         Ok(node)
     }
@@ -370,7 +357,7 @@ impl Trial {
                 node.cluster.set_paused(NAME, false).await?;
                 node.wait_for_exchange(comparisons).await?;
             }
-            (Upgrade, _) => self.node()?.switch_to(&Binary::current()?).await?,
+            (Restart, _) => self.node()?.restart().await?,
             (Command, _) => self.deliveries = Some(count_deliveries(here, there).await?),
         }
         Ok(())
@@ -397,18 +384,15 @@ impl Trial {
         Ok(parts.join("; "))
     }
 
-    /// Waits until the result passes a check.
-    pub(super) async fn wait_for_result(&self, check: impl Fn(&String) -> Result<()>) -> Result<()> {
-        until_ok("the result", DEADLINE, async || check(&self.result().await?)).await.map(drop)
-    }
-
     /// Waits for exactly this result.
     pub(super) async fn expect(&self, expected: &str) -> Result<()> {
-        self.wait_for_result(|result| {
+        until_ok("the result", DEADLINE, async || {
+            let result = self.result().await?;
             ensure!(result == expected, "expected {expected:?}, found {result:?}");
             Ok(())
         })
         .await
+        .map(drop)
     }
 
     pub(super) async fn finish(self) -> Result<()> {
@@ -430,9 +414,11 @@ async fn count_deliveries(here: SocketAddr, there: SocketAddr) -> Result<usize> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edits_and_outages_repeat_no_command() -> Result<()> {
-    for scenario in [EDITED_FILTER, CLEARED_COMMANDS, WIDER_FILTERS, NEW_CLIENT_ID, CLEARED_QOS0_COMMAND] {
-        let trial = Trial::with_zwerm(scenario, &Binary::current()?, "5", &[]).await?;
+async fn edits_outages_and_restarts_repeat_no_command() -> Result<()> {
+    for scenario in
+        [EDITED_FILTER, CLEARED_COMMANDS, WIDER_FILTERS, NEW_CLIENT_ID, CLEARED_QOS0_COMMAND, RESTART]
+    {
+        let trial = Trial::with_zwerm(scenario, "5").await?;
         trial.expect(scenario.result).await.context(scenario.name)?;
         trial.finish().await?;
     }
@@ -441,7 +427,7 @@ async fn edits_and_outages_repeat_no_command() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_only_the_bridge_may_read_are_copied_after_its_session_has_expired() -> Result<()> {
-    let trial = Trial::with_zwerm(HIDDEN_AFTER_EXPIRY, &Binary::current()?, "5", &[]).await?;
+    let trial = Trial::with_zwerm(HIDDEN_AFTER_EXPIRY, "5").await?;
     trial.expect(HIDDEN_AFTER_EXPIRY.result).await?;
     trial.finish().await
 }
@@ -451,9 +437,23 @@ async fn edits_lose_no_command_over_mqtt_311() -> Result<()> {
     // The replay of the cleared command looks like a live message, so it is delivered.
     let delivered = "here: in/site/gate=open out/gate=open; there: in/site/gate=open";
     for (scenario, result) in [(EDITED_FILTER, EDITED_FILTER.result), (CLEARED_COMMANDS, delivered)] {
-        let trial = Trial::with_zwerm(scenario, &Binary::current()?, "3.1.1", &[]).await?;
+        let trial = Trial::with_zwerm(scenario, "3.1.1").await?;
         trial.expect(result).await.context(scenario.name)?;
         trial.finish().await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+// It needs the binary of the previous release, which only the full run builds.
+#[ignore = "slow: ./tests/run --full"]
+async fn the_previous_release_reads_the_checkpoint_after_a_rollback() -> Result<()> {
+    let mut trial = Trial::with_zwerm(RESTART, "5").await?;
+    let node = trial.node()?;
+    node.cluster.cluster.node_mut(1).set_binary(previous_release()?);
+    node.restart().await?;
+    let row = node.cluster.connector(NAME).await?;
+    ensure!(events(&row, "retained_checkpoint_unreadable") == 0, "{row:?}");
+    trial.expect(RESTART.result).await?;
+    trial.finish().await
 }

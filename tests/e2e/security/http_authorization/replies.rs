@@ -1,18 +1,15 @@
-//! What the replies of an HTTP service mean to the last two releases and to the current binary. Start at [`REPLIES`].
+//! What each reply of an HTTP service means for a login and for an operation, in each mode. Start at [`REPLIES`].
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
 use zwerm_harness::raw::{self, Connect, Connection, PUBACK, Publish, SUBACK, try_connect};
-use zwerm_harness::releases::Expected::{Changed, Same};
-use zwerm_harness::releases::{Binary, Expected};
-use zwerm_harness::{Cluster, DEADLINE, PortBlock, QoS, Version, until_ok};
+use zwerm_harness::{Cluster, DEADLINE, QoS, Version, until_ok};
 
 use self::Meaning::{Allows, Denies, Fails};
-use super::backends::{DENIED, Device, OK, login};
-use super::http_authorization::service::{Answer, Service};
+use super::service::{Answer, Service};
+use crate::security::backends::{Device, OK, login};
 
 const VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 const EMQX: &[&str] = &["emqx"];
@@ -33,20 +30,11 @@ struct Reply {
     status: u16,
     body: &'static str,
     login: Meaning,
-    acl: Expected<Meaning>,
+    acl: Meaning,
 }
 
 const fn same(modes: &'static [&'static str], status: u16, body: &'static str, meaning: Meaning) -> Reply {
-    Reply { modes, status, body, login: meaning, acl: Same(meaning) }
-}
-
-/// A reply that denies, except that 0.5.0 took it for an outage of `acl_url`.
-const fn restored(status: u16, body: &'static str) -> Reply {
-    let documented_as = "a 4xx status from `acl_url` denies again, as in 0.4.0";
-    Reply {
-        acl: Changed { results: [Denies, Fails, Denies], documented_as },
-        ..same(EMQX, status, body, Denies)
-    }
+    Reply { modes, status, body, login: meaning, acl: meaning }
 }
 
 const ALLOW: &str = r#"{"result": "allow"}"#;
@@ -57,18 +45,18 @@ const REPLIES: &[Reply] = &[
     same(EMQX, 200, ALLOW, Allows),
     same(EMQX, 200, "result=allow", Allows),
     same(EMQX, 200, DENY, Denies),
-    Reply { acl: Same(Allows), ..same(EMQX, 200, r#"{"result": "ignore"}"#, Denies) },
-    Reply { acl: Same(Fails), ..same(EMQX, 200, "{}", Denies) },
+    Reply { acl: Allows, ..same(EMQX, 200, r#"{"result": "ignore"}"#, Denies) },
+    Reply { acl: Fails, ..same(EMQX, 200, "{}", Denies) },
     same(EMQX, 200, "<html>", Fails),
     same(EMQX, 201, ALLOW, Fails),
     same(EMQX, 204, "", Allows),
-    restored(400, "result=deny"),
-    restored(400, ""),
-    restored(401, DENY),
-    restored(401, ALLOW),
-    restored(401, ""),
-    restored(404, DENY),
-    restored(404, NOT_FOUND),
+    same(EMQX, 400, "result=deny", Denies),
+    same(EMQX, 400, "", Denies),
+    same(EMQX, 401, DENY, Denies),
+    same(EMQX, 401, ALLOW, Denies),
+    same(EMQX, 401, "", Denies),
+    same(EMQX, 404, DENY, Denies),
+    same(EMQX, 404, NOT_FOUND, Denies),
     same(&["status"], 200, DENY, Allows),
     same(&["status"], 204, "", Allows),
     same(&["text"], 200, "ok", Allows),
@@ -94,11 +82,10 @@ const REPLIES: &[Reply] = &[
     same(ALL, 503, "", Fails),
 ];
 
-/// Starts a node that asks the service. `tables` precede `[auth.http]`.
-async fn start(binary: &Binary, service: &Service, tables: &str, settings: &str) -> Result<Cluster> {
+/// Starts a node that asks the service.
+async fn start(service: &Service, settings: &str) -> Result<Cluster> {
     let mut cluster = Cluster::configure(1, &["cluster.shards=1", "limits.max_login_failures_per_minute=0"])?;
-    cluster.node(1).append_config(&format!("{tables}\n{}\ntimeout = 10", service.config(settings)))?;
-    cluster.node_mut(1).set_binary(&binary.path);
+    cluster.node(1).append_config(&format!("{}\ntimeout = 10", service.config(settings)))?;
     cluster.run().await?;
     Ok(cluster)
 }
@@ -132,9 +119,9 @@ fn meaning_for_acl(version: Version, codes: (u8, Option<u8>), is_delivered: bool
     })
 }
 
-async fn check_replies(binary: &Binary, mode: &'static str) -> Result<()> {
+async fn check_replies(mode: &'static str) -> Result<()> {
     let service = Service::start(mode).await?;
-    let cluster = start(binary, &service, "", "url = 'URL/auth'\nacl_url = 'URL/acl'\nacl_wait = 1").await?;
+    let cluster = start(&service, "url = 'URL/auth'\nacl_url = 'URL/acl'\nacl_wait = 1").await?;
     let mut watcher = Device::connect(cluster.mqtt(1), &login("watcher")).await?;
     ensure!(watcher.subscribe("data/#").await? == OK);
     let replies = REPLIES.iter().filter(|reply| reply.modes.contains(&mode));
@@ -156,22 +143,19 @@ async fn check_replies(binary: &Binary, mode: &'static str) -> Result<()> {
     }
     for ((name, reply, version), (for_login, codes)) in cases.iter().zip(observations) {
         let scenario = format!("{mode}, {} {:?}, {version:?}", reply.status, reply.body);
-        Same(reply.login).check(&format!("url: {scenario}"), binary, &for_login)?;
+        assert_eq!(for_login, reply.login, "url: {scenario}");
         let for_acl = meaning_for_acl(*version, codes, delivered.contains(&format!("data/{name}")));
-        let for_acl = for_acl.with_context(|| format!("{scenario}, {} binary", binary.name))?;
-        reply.acl.check(&format!("acl_url: {scenario}"), binary, &for_acl)?;
+        assert_eq!(for_acl.context(scenario.clone())?, reply.acl, "acl_url: {scenario}");
     }
     cluster.finish().await
 }
 
 #[tokio::test]
-// It needs the binaries of the releases. In CI, `http_authorization` checks the current one.
+// In CI, `requests` and `outages` check the most common replies.
 #[ignore = "slow: ./tests/run --full"]
-async fn each_reply_keeps_its_meaning() -> Result<()> {
-    for binary in Binary::all()? {
-        for mode in ALL {
-            check_replies(&binary, mode).await?;
-        }
+async fn each_reply_allows_denies_or_fails() -> Result<()> {
+    for mode in ALL {
+        check_replies(mode).await?;
     }
     Ok(())
 }
@@ -223,62 +207,23 @@ async fn queue_survives_outage(
 }
 
 #[tokio::test]
-// It needs the binaries of the releases. In CI, `http_authorization::doubts` checks the current one.
+// In CI, `doubts` checks an outage with MQTT 5.
 #[ignore = "slow: ./tests/run --full"]
-async fn an_outage_with_status_404_no_longer_loses_messages() -> Result<()> {
-    let for_emqx = "a 4xx status from `acl_url` is an outage, except 403";
-    let for_go_auth = "an unconfirmed 4xx status no longer removes queued messages or shared subscriptions";
-    for binary in Binary::all()? {
-        for mode in ALL {
-            let service = Service::start(mode).await?;
-            let cluster = start(&binary, &service, "", "acl_url = 'URL/acl'\nacl_wait = 1").await?;
-            let is_emqx = *mode == "emqx";
-            let documented_as = if is_emqx { for_emqx } else { for_go_auth };
-            for (version, prefix) in VERSIONS.into_iter().zip(["", "$share/g/"]) {
-                let survives = queue_survives_outage(&cluster, &service, version, prefix).await?;
-                let scenario = format!("{mode}, {version:?}, a queue for {prefix}#");
-                Changed { results: [false, is_emqx, true], documented_as }
-                    .check(&scenario, &binary, &survives)?;
-            }
-            service.answer("", Answer::Raw(404, NOT_FOUND));
-            let expected = if is_emqx {
-                Changed { results: [Denies, Fails, Fails], documented_as }
-            } else {
-                Same(Denies)
-            };
-            for version in VERSIONS {
-                let codes = subscribe_and_publish(&cluster, "newcomer", version).await?;
-                let scenario = format!("{mode}, {version:?}, new operations");
-                expected.check(&scenario, &binary, &meaning_for_acl(version, codes, false)?)?;
-            }
-            cluster.finish().await?;
+async fn an_outage_with_status_404_loses_no_message_and_admits_no_operation() -> Result<()> {
+    for mode in ALL {
+        let service = Service::start(mode).await?;
+        let cluster = start(&service, "acl_url = 'URL/acl'\nacl_wait = 1").await?;
+        for (version, prefix) in VERSIONS.into_iter().zip(["", "$share/g/"]) {
+            let survives = queue_survives_outage(&cluster, &service, version, prefix).await?;
+            ensure!(survives, "{mode}, {version:?}: the queue for {prefix}# lost its message");
         }
-    }
-    Ok(())
-}
-
-#[tokio::test]
-// It needs the binaries of the releases. In CI, `unverified_names` checks the current one.
-#[ignore = "slow: ./tests/run --full"]
-async fn a_name_selects_a_mount_point_only_if_the_login_sees_it() -> Result<()> {
-    let documented_as = "A login query or request without `${username}` no longer makes the user name count";
-    for binary in Binary::all()? {
-        for (field, expected) in
-            [("username", Same(OK)), ("clientid", Changed { results: [OK, OK, DENIED], documented_as })]
-        {
-            let service = Service::start("emqx").await?;
-            let ports = PortBlock::reserve()?;
-            let tenants = SocketAddr::from(([127, 0, 0, 1], ports.port(0)));
-            let listener = format!("[[listener]]\nbind = '{tenants}'\nmount_point = 'tenants/%u/'");
-            let settings = format!("url = 'URL/auth'\nbody = ['id=${{{field}}}', 'password=${{password}}']");
-            let cluster = start(&binary, &service, &listener, &settings).await?;
-            expected.check(
-                &format!("a login by {field}"),
-                &binary,
-                &try_connect(tenants, &login("acme")).await?,
-            )?;
-            cluster.finish().await?;
+        service.answer("", Answer::Raw(404, NOT_FOUND));
+        let expected = if *mode == "emqx" { Fails } else { Denies };
+        for version in VERSIONS {
+            let codes = subscribe_and_publish(&cluster, "newcomer", version).await?;
+            assert_eq!(meaning_for_acl(version, codes, false)?, expected, "{mode}, {version:?}");
         }
+        cluster.finish().await?;
     }
     Ok(())
 }
