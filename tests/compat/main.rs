@@ -6,8 +6,8 @@
 //! tests walk the descriptors, so any addition without a sample fails.
 //!
 //! The on-disk framing (versions, lengths, checksums) has golden tests next to the code that implements it. The
-//! `released` module tests the data directories, backups and public interfaces of each release, and `upgrade` tests rolling
-//! upgrades.
+//! `released` module tests the data directories and backups of every release and the public interfaces of the previous one.
+//! `upgrade` tests rolling upgrades from that release.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod code;
@@ -15,7 +15,6 @@ mod generate;
 mod released;
 mod upgrade;
 mod upgrade_devices;
-mod upgrade_from_release;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

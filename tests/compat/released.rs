@@ -1,9 +1,8 @@
-//! Checks the current version against the stored data and the public API of each release.
+//! Checks the current version against the stored data of every release, and the public interfaces of the previous one.
 //!
-//! The fixtures and scripts are in `released/`. `write.py` created the fixtures with the released binary. `kept.py`
-//! describes and checks the data directories of three nodes and a backup, and each `kept_0_N.py` adds the data of that
-//! version's features. `surface.py` checks the public API, and each `surface_0_N.py` the interfaces that its version added.
-//! [`Cluster::finish`] fails each test if a node has panicked.
+//! The fixtures and scripts are in `released/`, and `write.py` created the fixtures with the released binaries. `kept.py`
+//! describes and checks the data of the first release, and each `kept_0_N.py` adds the data of that version's features.
+//! `surface.py` and `surface_facts.py` check the interfaces. Start at the table of tests at the end.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,9 +12,46 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::timeout;
+use zwerm_harness::cli::add_user;
+use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::raw::{Connect, try_connect};
 use zwerm_harness::{
-    Certificates, Cluster, DEADLINE, Node, Program, Transport, python, repository, until, zwerm_binary,
+    Certificates, Cluster, DEADLINE, Node, Program, Transport, Version, get, python, repository, until,
+    until_ok, zwerm_binary,
 };
+use zwerm_state_machine::level::{Level, NEWEST};
+
+use self::Release::{V0_1, V0_2, V0_3, V0_4, V0_5, V0_6};
+
+/// The newest feature level that is released, and the number of lines in `samples.tsv` up to that level.
+pub(crate) const RELEASED_LEVEL: Level = 7;
+const RELEASED_SAMPLES: usize = 559;
+
+/// The zones of the three nodes from 0.3.0 on, as `kept_0_3.py` defines them.
+const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
+
+/// A release with a fixture. The discriminant is its minor version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Release {
+    /// Commit 95a1594, with feature level 2 and storage format 1.
+    V0_1 = 1,
+    /// Commit 7815b46, with feature level 3 and storage format 3.
+    V0_2,
+    /// Commit ca4f501, with feature level 4.
+    V0_3,
+    /// Commit 38c9d16d, with feature level 5.
+    V0_4,
+    /// Commit 0fbc66bf, with feature level 6.
+    V0_5,
+    /// Commit 21a79bf6, with feature level 7.
+    V0_6,
+}
+
+impl Release {
+    fn version(self) -> String {
+        format!("0.{}.0", self as u8)
+    }
+}
 
 fn files() -> PathBuf {
     repository().join("tests/compat/released")
@@ -31,198 +67,281 @@ fn text(path: &Path) -> Result<&str> {
     path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))
 }
 
-/// The files of a release in `released/`. Releases are ordered by their versions.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Release {
-    version: [u8; 3],
-    archive: &'static str,
-    surface: &'static str,
+fn started(cluster: &Cluster) -> impl Iterator<Item = &Node> {
+    cluster.nodes().iter().filter(|node| node.is_started())
 }
 
-/// Commit 95a1594, with storage format 1.
-const V0_1_0: Release = Release { version: [0, 1, 0], archive: "kept.tar.gz", surface: "surface.tsv" };
-/// Commit 7815b46, with storage format 3.
-const V0_2_0: Release =
-    Release { version: [0, 2, 0], archive: "kept-0.2.0.tar.gz", surface: "surface-0.2.0.tsv" };
-/// Commit ca4f501, with feature level 4.
-const V0_3_0: Release =
-    Release { version: [0, 3, 0], archive: "kept-0.3.0.tar.gz", surface: "surface-0.3.0.tsv" };
-/// Commit 38c9d16d, with feature level 5.
-const V0_4_0: Release =
-    Release { version: [0, 4, 0], archive: "kept-0.4.0.tar.gz", surface: "surface-0.4.0.tsv" };
-/// Commit 0fbc66bf, with feature level 6.
-const V0_5_0: Release =
-    Release { version: [0, 5, 0], archive: "kept-0.5.0.tar.gz", surface: "surface-0.5.0.tsv" };
-
-/// The newest feature level that is released, and the number of lines in `samples.tsv` up to that level.
-const RELEASED_LEVEL: u32 = 6;
-const RELEASED_SAMPLES: usize = 532;
-
-/// The zones of the three nodes from 0.3.0 on, as `kept_0_3.py` defines them.
-const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
-
-/// The unpacked data that a release wrote.
-struct ReleaseData {
-    release: Release,
-    dir: TempDir,
-    certificates: Certificates,
+fn admin_urls(cluster: &Cluster) -> String {
+    started(cluster).map(|node| format!("http://{}", node.http())).collect::<Vec<_>>().join(",")
 }
 
-impl ReleaseData {
-    async fn unpack(release: Release) -> Result<Self> {
-        let dir = tempfile::tempdir()?;
-        let archive = files().join(release.archive);
-        run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path())).await?;
-        Ok(Self { release, certificates: Certificates::generate(dir.path())?, dir })
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    /// Configures a cluster with the release's users file and zones, without starting it.
-    fn cluster(&self, nodes: u16) -> Result<Cluster> {
-        let users = format!("auth.users_file={}", self.path("users").display());
-        let secrets = format!("connectors.secrets_dir={}", self.path("secrets").display());
-        let mut cluster = Cluster::configure(nodes, &[&users, &secrets])?;
-        if self.release >= V0_3_0 {
-            for (number, zone) in (1..=nodes.into()).zip(ZONES) {
-                cluster.node_mut(number).set_settings(&[&users, &secrets, &format!("node.zone={zone}")]);
-            }
-        }
-        cluster.node(1).enable_all_transports(&self.certificates)?;
-        Ok(cluster)
-    }
-}
-
-/// Runs one of the scripts in `released/` against the cluster.
-async fn check(cluster: &Cluster, program: &str, arguments: &[&str]) -> Result<()> {
-    let endpoints: Vec<_> = cluster.nodes().iter().map(Node::mqtt).collect();
-    let checks = Program::start(&python()?, &files().join(program), &endpoints, arguments)?.finish().await?;
-    println!("{program}: {} checks", checks.len());
+/// Runs one of the scripts in `released/` against the running nodes.
+async fn script(cluster: &Cluster, name: &str, arguments: &[&str]) -> Result<()> {
+    let endpoints: Vec<_> = started(cluster).map(Node::mqtt).collect();
+    let program = Program::start(&python()?, &files().join(name), &endpoints, arguments)?;
+    println!("{name}: {} checks", program.finish().await.context(name.to_owned())?.len());
     Ok(())
 }
 
-fn http(node: &Node) -> String {
-    format!("http://{}", node.http())
+/// Waits until all running nodes are ready. Fails if one is ready while it reports a feature level below the newest.
+pub(crate) async fn wait_until_serving(cluster: &Cluster) -> Result<()> {
+    let poll = async || {
+        let mut are_all_ready = true;
+        for node in started(cluster) {
+            if get(node.http(), "/readyz").await.is_ok_and(|response| response.status == 200) {
+                let level = node.status().await.ok()?["levels"]["cluster"].take();
+                if level != NEWEST {
+                    return Some(level);
+                }
+            } else {
+                are_all_ready = false;
+            }
+        }
+        are_all_ready.then(|| NEWEST.into())
+    };
+    let (level, _) = until("all running nodes to be ready", 3 * DEADLINE, poll).await?;
+    ensure!(level == NEWEST, "a node is ready at feature level {level}");
+    Ok(())
 }
 
-fn http_of_all(cluster: &Cluster) -> String {
-    cluster.nodes().iter().map(http).collect::<Vec<_>>().join(",")
+/// Waits until `/readyz` names these members. Fails if the node is ready meanwhile, or if it then accepts a client.
+pub(crate) async fn expect_blocked_by(node: &Node, members: &[&str]) -> Result<()> {
+    let poll = async || {
+        let response = get(node.http(), "/readyz").await?;
+        let names_all = members.iter().all(|member| response.body.contains(member));
+        ensure!(names_all || response.status == 200, "the last response was {}", response.body);
+        Ok(response.status)
+    };
+    let (status, _) = until_ok(&format!("/readyz to name {members:?}"), 2 * DEADLINE, poll).await?;
+    ensure!(status == 503, "/readyz returns {status} although {members:?} block the feature level");
+    for version in [Version::V311, Version::V5] {
+        let code = try_connect(node.mqtt(), &Connect::new(version, "too-early")).await;
+        ensure!(!matches!(code, Ok(0)), "a node that is not ready accepted a client with {version:?}");
+    }
+    Ok(())
 }
 
-/// Checks that all stored data is intact, and that the cluster reaches the newest feature level.
-async fn check_data(data: &ReleaseData, cluster: &Cluster, arguments: &[&str]) -> Result<()> {
-    if data.release != V0_1_0 {
-        let web = cluster.node(1).address(Transport::Ws).to_string();
-        check(cluster, "kept_0_2.py", &["--web", &web, "--folder", text(data.dir.path())?]).await?;
+/// The unpacked data that a release wrote, and the cluster that is configured for it.
+struct Fixture {
+    release: Release,
+    cluster: Cluster,
+    dir: TempDir,
+    is_restored: bool,
+}
+
+impl Fixture {
+    /// Configures nodes with the release's users file and zones, and with these settings. They have no data yet.
+    async fn unpack(release: Release, nodes: u16, settings: &[&str]) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
+        let archive = files().join(format!("kept-{}.tar.gz", release.version()));
+        run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path())).await?;
+        let users = format!("auth.users_file={}", dir.path().join("users").display());
+        let secrets = format!("connectors.secrets_dir={}", dir.path().join("secrets").display());
+        let settings = [&[&*users, &*secrets], settings].concat();
+        let mut cluster = Cluster::configure(nodes, &settings)?;
+        if release >= V0_3 {
+            for (number, zone) in (1..=nodes.into()).zip(ZONES) {
+                let zone = format!("node.zone={zone}");
+                cluster.node_mut(number).set_settings(&[&settings[..], &[&zone]].concat());
+            }
+        }
+        cluster.node(1).enable_all_transports(&Certificates::generate(dir.path())?)?;
+        Ok(Self { release, cluster, dir, is_restored: false })
     }
-    check(cluster, "kept.py", arguments).await?;
-    let urls = http_of_all(cluster);
-    let mut arguments = [&["--http", &urls, "--folder", text(data.dir.path())?], arguments].concat();
-    if data.release >= V0_5_0 {
-        check(cluster, "kept_0_5.py", &arguments).await?;
+
+    /// Configures three nodes on the data directories of the release.
+    async fn with_directories(release: Release, settings: &[&str]) -> Result<Self> {
+        let fixture = Self::unpack(release, 3, settings).await?;
+        for (node, number) in fixture.cluster.nodes().iter().zip(1..) {
+            fs::rename(fixture.dir.path().join(format!("node-{number}")), node.data_dir())?;
+        }
+        Ok(fixture)
     }
-    if data.release >= V0_4_0 {
-        check(cluster, "kept_0_4.py", &arguments).await?;
-        arguments.push("--backup-has-ids");
+
+    /// Starts two of the three nodes, which cannot raise the feature level without node 2.
+    async fn without_node_2(release: Release) -> Result<Self> {
+        let mut fixture = Self::with_directories(release, &[]).await?;
+        for number in [1, 3] {
+            fixture.cluster.node_mut(number).start()?;
+        }
+        for node in started(&fixture.cluster) {
+            expect_blocked_by(node, &["node-2"]).await?;
+        }
+        Ok(fixture)
     }
-    if data.release >= V0_3_0 {
-        check(cluster, "kept_0_3.py", &arguments).await?;
+
+    /// Runs `zwerm` in the directory of the unpacked archive.
+    async fn zwerm(&self, arguments: &[&str]) -> Result<Vec<u8>> {
+        run(Command::new(zwerm_binary()?).args(arguments).current_dir(self.dir.path())).await
     }
-    // A node that finds its storage damaged copies the data from the others, which would hide that it could not read its own.
-    for node in cluster.nodes() {
-        for evidence in ["damage.toml", "damaged"].map(|name| node.data_dir().join(name)) {
-            ensure!(!evidence.exists(), "a node considered its data damaged: {} exists", evidence.display());
+
+    /// Restores a backup on node 1, and starts it.
+    async fn restore(&mut self, backup: &str, flags: &[&str]) -> Result<()> {
+        let data_dir = self.cluster.node(1).data_dir();
+        self.zwerm(&[&["restore", backup, "--data-dir", text(&data_dir)?], flags].concat()).await?;
+        self.is_restored = true;
+        self.start(&[1]).await
+    }
+
+    async fn start(&mut self, numbers: &[usize]) -> Result<()> {
+        numbers.iter().try_for_each(|number| self.cluster.node_mut(*number).start())?;
+        wait_until_serving(&self.cluster).await
+    }
+
+    /// Stops all running nodes, and starts them again.
+    async fn restart(&mut self) -> Result<()> {
+        let numbers = 1..=self.cluster.nodes().len();
+        let numbers: Vec<_> = numbers.filter(|number| self.cluster.node(*number).is_started()).collect();
+        self.cluster.terminate_all().await?;
+        self.start(&numbers).await
+    }
+
+    /// Checks that all stored data is intact. That consumes the queues, so it works only once.
+    async fn check_released_data(&self) -> Result<()> {
+        let Self { release, cluster, .. } = self;
+        let folder = text(self.dir.path())?;
+        let restored: &[&str] = if self.is_restored { &["--restored"] } else { &[] };
+        if *release >= V0_2 {
+            let web = cluster.node(1).address(Transport::Ws).to_string();
+            script(cluster, "kept_0_2.py", &["--web", &web, "--folder", folder]).await?;
+        }
+        script(cluster, "kept.py", restored).await?;
+        let urls = admin_urls(cluster);
+        let mut arguments = [&["--http", &urls, "--folder", folder], restored].concat();
+        // Each of these deletes its connectors, because `kept_0_3.py` expects only its own.
+        for (first, name) in [(V0_6, "kept_0_6.py"), (V0_5, "kept_0_5.py"), (V0_4, "kept_0_4.py")] {
+            if *release >= first {
+                script(cluster, name, &arguments).await?;
+            }
+        }
+        if *release >= V0_3 {
+            arguments.extend((*release >= V0_4).then_some("--backup-has-ids"));
+            script(cluster, "kept_0_3.py", &arguments).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_restart_script(&self, phase: &str) -> Result<()> {
+        let (urls, version) = (admin_urls(&self.cluster), self.release.version());
+        let arguments = ["--http", &urls, "--folder", text(self.dir.path())?, "--release", &version, phase];
+        script(&self.cluster, "restart.py", &arguments).await
+    }
+
+    /// Checks the released data, writes new data, and checks what remains of both after a restart of all nodes.
+    async fn check(mut self) -> Result<()> {
+        self.check_released_data().await?;
+        self.run_restart_script("before").await?;
+        self.restart().await?;
+        self.run_restart_script("after").await?;
+
+        // A message that is due in a century can only be seen in a backup.
+        let backup = self.dir.path().join("today");
+        let summary = ctl_json(&self.cluster, 1, &["backup", text(&backup)?]).await?;
+        let payload = b"due in a century";
+        let has_payload = fs::read(&backup)?.windows(payload.len()).any(|bytes| bytes == payload);
+        ensure!(summary["delayed"] == 1 && has_payload, "the delayed message is gone: {summary}");
+
+        // A node that finds its storage damaged copies the data from the others, which would hide that it could not read its own.
+        for node in self.cluster.nodes() {
+            for evidence in ["damage.toml", "damaged"].map(|name| node.data_dir().join(name)) {
+                ensure!(
+                    !evidence.exists(),
+                    "a node considered its data damaged: {} exists",
+                    evidence.display()
+                );
+            }
+        }
+        self.cluster.finish().await
+    }
+}
+
+async fn open_directories(release: Release, settings: &[&str]) -> Result<()> {
+    let mut fixture = Fixture::with_directories(release, settings).await?;
+    fixture.start(&[1, 2, 3]).await?;
+    fixture.check().await
+}
+
+/// The first start moves the Raft log of storage format 1 into files, and the second must find all queues there.
+async fn migrate_storage_format_1() -> Result<()> {
+    let mut fixture = Fixture::with_directories(V0_1, &[]).await?;
+    let has_log_files = |node: &Node| {
+        fs::read_dir(node.data_dir().join("db/log")).is_ok_and(|mut files| files.next().is_some())
+    };
+    ensure!(!fixture.cluster.nodes().iter().any(has_log_files), "the fixture is already migrated");
+    fixture.start(&[1, 2, 3]).await?;
+    ensure!(fixture.cluster.nodes().iter().all(has_log_files), "the first start did not migrate every log");
+    fixture.restart().await?;
+    fixture.check_released_data().await?;
+    fixture.cluster.finish().await
+}
+
+async fn start_the_missing_node(release: Release) -> Result<()> {
+    let mut fixture = Fixture::without_node_2(release).await?;
+    fixture.start(&[2]).await?;
+    fixture.check().await
+}
+
+async fn remove_the_missing_node(release: Release) -> Result<()> {
+    let fixture = Fixture::without_node_2(release).await?;
+    // The command fails until the control group has declared the node down.
+    let remove = async || ctl_json(&fixture.cluster, 1, &["node", "remove", "node-2"]).await;
+    until_ok("the removal of node-2", 2 * DEADLINE, remove).await?;
+    wait_until_serving(&fixture.cluster).await?;
+    fixture.check().await
+}
+
+/// A node that starts reports the zone in its configuration, so only one that stays down shows the stored zone.
+async fn read_zones(release: Release) -> Result<()> {
+    let fixture = Fixture::without_node_2(release).await?;
+    for node in started(&fixture.cluster) {
+        let status = node.status().await?;
+        let rows = status["nodes"].as_array().context("the status lists no nodes")?;
+        for (zone, member) in ZONES.into_iter().zip(1..) {
+            let row = rows.iter().find(|row| row["name"] == format!("node-{member}"));
+            ensure!(row.is_some_and(|row| row["zone"] == zone), "node-{member} is not in {zone}: {rows:?}");
         }
     }
-    // A message that is due in a century can only be seen in a backup.
-    let dir = tempfile::tempdir()?;
-    let backup = dir.path().join("today");
-    let mut command = Command::new(zwerm_binary()?);
-    command.args(["ctl", "backup", "--json", "--http", &http(cluster.node(1))]).arg(&backup);
-    let summary: Value = serde_json::from_slice(&run(&mut command).await?)?;
-    let payload = b"due in a century";
-    let has_payload = fs::read(&backup)?.windows(payload.len()).any(|bytes| bytes == payload);
-    ensure!(summary["delayed"] == 1 && has_payload, "the delayed message is gone: {summary}");
-
-    until("the newest feature level", DEADLINE, async || {
-        let levels = &cluster.node(1).status().await.ok()?["levels"];
-        (levels["cluster"] == levels["newest"]).then_some(())
-    })
-    .await
-    .map(drop)
+    fixture.cluster.finish().await
 }
 
-/// Configures three nodes on the data directories of the release, without starting them.
-fn configure_cluster(data: &ReleaseData) -> Result<Cluster> {
-    let cluster = data.cluster(3)?;
-    for number in 1..=3 {
-        fs::rename(data.path(&format!("node-{number}")), cluster.node(number).data_dir())?;
-    }
-    Ok(cluster)
+async fn restore_backup(release: Release) -> Result<()> {
+    let mut fixture = Fixture::unpack(release, 1, &[]).await?;
+    fixture.restore("cluster.zwermbak", &[]).await?;
+    fixture.check().await
 }
 
-/// Starts three nodes on the data directories of the release.
-async fn start_cluster(data: &ReleaseData) -> Result<Cluster> {
-    let mut cluster = configure_cluster(data)?;
-    cluster.run().await?;
-    Ok(cluster)
-}
-
-async fn check_data_directories(release: Release) -> Result<()> {
-    let data = ReleaseData::unpack(release).await?;
-    let cluster = start_cluster(&data).await?;
-    check_data(&data, &cluster, &[]).await?;
-    cluster.finish().await
-}
-
-/// Restores a backup in the unpacked archive on one node, and checks the result.
-async fn check_backup(data: &ReleaseData, backup: &str, shards: Option<u32>) -> Result<()> {
-    let mut cluster = data.cluster(1)?;
-    let mut restore = Command::new(zwerm_binary()?);
-    restore.arg("restore").arg(data.path(backup)).arg("--data-dir").arg(cluster.node(1).data_dir());
-    restore.args(shards.map(|shards| format!("--shards={shards}")));
-    run(&mut restore).await.context("restoring")?;
-    cluster.run().await?;
-    let found = &cluster.node(1).status().await?["shards"]["all"];
-    ensure!(shards.is_none_or(|shards| *found == shards), "the cluster has {found} shards");
-    check_data(data, &cluster, &["--restored"]).await?;
-    cluster.finish().await
+async fn restore_with_shards(release: Release, shards: u32) -> Result<()> {
+    let mut fixture = Fixture::unpack(release, 1, &[]).await?;
+    fixture.restore("cluster.zwermbak", &["--shards", &shards.to_string()]).await?;
+    let found = &fixture.cluster.node(1).status().await?["shards"]["all"];
+    ensure!(*found == shards, "the cluster has {found} shards");
+    fixture.check().await
 }
 
 /// Recovers a backup from the data directories, and checks it like the one that the release wrote.
-async fn check_recovery(release: Release) -> Result<()> {
-    let data = ReleaseData::unpack(release).await?;
-    let mut recover = Command::new(zwerm_binary()?);
-    recover.args(["recover", "node-1", "node-2", "node-3", "--json", "--out", "recovered"]);
-    let report: Value = serde_json::from_slice(&run(recover.current_dir(data.dir.path())).await?)?;
+async fn recover(release: Release) -> Result<()> {
+    let mut fixture = Fixture::unpack(release, 1, &[]).await?;
+    let report =
+        fixture.zwerm(&["recover", "node-1", "node-2", "node-3", "--json", "--out", "recovered"]).await?;
+    let report: Value = serde_json::from_slice(&report)?;
     let is_undamaged = (0..3).all(|node| report["directories"][node]["damage"] == json!([]));
     ensure!(report["known_loss"] == false && is_undamaged, "{report:#}");
-    check_backup(&data, "recovered", None).await
+    fixture.restore("recovered", &[]).await?;
+    fixture.check().await
 }
 
-async fn check_surface(release: Release) -> Result<()> {
-    let data = ReleaseData::unpack(release).await?;
-    fs::write(data.path("token"), "0123456789abcdef\n")?;
+#[tokio::test]
+async fn the_public_interfaces_of_the_previous_release_still_work() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    Certificates::generate(dir.path())?;
+    add_user(&dir.path().join("users"), "anna", "correct horse").await?;
+    fs::write(dir.path().join("token"), "0123456789abcdef\n")?;
     let cluster = Cluster::start_with(3, &["mqtt.sys_interval=1"]).await?;
-    let http = http_of_all(&cluster);
-    let surface = files().join(release.surface);
-    let zwerm = zwerm_binary()?;
-    let dir = text(data.dir.path())?;
-    let surface = text(&surface)?;
-    let zwerm = text(&zwerm)?;
-    let arguments = ["--http", &http, "--folder", dir, "--surface", surface, zwerm];
-    check(&cluster, "surface.py", &arguments).await?;
-    if release >= V0_3_0 {
-        check(&cluster, "surface_0_3.py", &arguments).await?;
-    }
-    if release >= V0_4_0 {
-        check(&cluster, "surface_0_4.py", &arguments).await?;
-    }
-    if release >= V0_5_0 {
-        check(&cluster, "surface_0_5.py", &arguments).await?;
-    }
+    let (urls, surface, zwerm) = (admin_urls(&cluster), files().join("surface-0.6.0.tsv"), zwerm_binary()?);
+    let arguments =
+        ["--http", &urls, "--folder", text(dir.path())?, "--surface", text(&surface)?, text(&zwerm)?];
+    script(&cluster, "surface.py", &arguments).await?;
+    script(&cluster, "surface_facts.py", &arguments).await?;
     cluster.finish().await
 }
 
@@ -238,181 +357,65 @@ fn released_feature_levels_gain_nothing() {
     );
 }
 
-#[tokio::test]
-async fn the_data_of_0_1_0_opens_intact() -> Result<()> {
-    check_data_directories(V0_1_0).await
-}
-
-#[tokio::test]
-async fn the_data_of_0_2_0_opens_intact() -> Result<()> {
-    check_data_directories(V0_2_0).await
-}
-
-#[tokio::test]
-async fn the_data_of_0_1_0_is_intact_after_its_log_is_migrated() -> Result<()> {
-    let data = ReleaseData::unpack(V0_1_0).await?;
-    let mut cluster = start_cluster(&data).await?;
-    for number in 1..=3 {
-        let log = cluster.node(number).data_dir().join("db/log");
-        let has_moved = || fs::read_dir(&log).is_ok_and(|mut files| files.next().is_some());
-        ensure!(
-            !has_moved(),
-            "the log was migrated while a node of the release could still be in the cluster"
-        );
-        // The first restart may happen before the node has recorded the new feature level.
-        while !has_moved() {
-            cluster.node_mut(number).terminate(DEADLINE).await?;
-            cluster.node_mut(number).start()?;
-            cluster.all_ready().await?;
+/// Defines one test for each row, so that the rows run in parallel and fail separately.
+macro_rules! tests {
+    ($($(#[$attribute:meta])* $name:ident: $check:expr,)*) => {$(
+        #[tokio::test]
+        $(#[$attribute])*
+        async fn $name() -> Result<()> {
+            $check.await
         }
-    }
-    check_data(&data, &cluster, &[]).await?;
-    cluster.finish().await
+    )*};
 }
 
-#[tokio::test]
-async fn the_backup_of_0_1_0_is_restored_intact() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_1_0).await?, "cluster.zwermbak", None).await
-}
+tests! {
+    the_data_of_0_1_0_opens_intact: open_directories(V0_1, &[]),
+    the_data_of_0_2_0_opens_intact: open_directories(V0_2, &[]),
+    the_data_of_0_3_0_opens_intact: open_directories(V0_3, &[]),
+    the_data_of_0_4_0_opens_intact: open_directories(V0_4, &[]),
+    the_data_of_0_5_0_opens_intact: open_directories(V0_5, &[]),
+    the_data_of_0_6_0_opens_intact: open_directories(V0_6, &[]),
+    the_data_of_0_5_0_opens_with_max_level_6: open_directories(V0_5, &["cluster.max_level=6"]),
+    the_log_of_0_1_0_is_migrated_at_the_first_start: migrate_storage_format_1(),
+    the_zones_of_0_3_0_are_kept: read_zones(V0_3),
 
-#[tokio::test]
-async fn the_backup_of_0_1_0_is_intact_with_more_shards() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_1_0).await?, "cluster.zwermbak", Some(23)).await
-}
+    the_data_of_0_1_0_waits_until_a_missing_node_starts: start_the_missing_node(V0_1),
+    the_data_of_0_5_0_waits_until_a_missing_node_is_removed: remove_the_missing_node(V0_5),
 
-#[tokio::test]
-async fn the_backup_of_0_2_0_is_intact_with_fewer_shards() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_2_0).await?, "cluster.zwermbak", Some(3)).await
-}
+    the_backup_of_0_1_0_is_restored_intact: restore_backup(V0_1),
+    the_backup_of_0_2_0_is_restored_intact: restore_backup(V0_2),
+    the_backup_of_0_3_0_is_restored_intact: restore_backup(V0_3),
+    the_backup_of_0_4_0_is_restored_intact: restore_backup(V0_4),
+    the_backup_of_0_5_0_is_restored_intact: restore_backup(V0_5),
+    the_backup_of_0_6_0_is_restored_intact: restore_backup(V0_6),
 
-#[tokio::test]
-async fn the_data_of_0_1_0_is_recovered_intact() -> Result<()> {
-    check_recovery(V0_1_0).await
-}
+    the_backup_of_0_1_0_is_intact_with_more_shards: restore_with_shards(V0_1, 23),
+    the_backup_of_0_2_0_is_intact_with_fewer_shards: restore_with_shards(V0_2, 3),
+    the_backup_of_0_6_0_is_intact_with_fewer_shards: restore_with_shards(V0_6, 5),
 
-#[tokio::test]
-async fn the_public_api_of_0_1_0_still_works() -> Result<()> {
-    check_surface(V0_1_0).await
-}
+    the_data_of_0_1_0_is_recovered_intact: recover(V0_1),
+    the_data_of_0_2_0_is_recovered_intact: recover(V0_2),
+    the_data_of_0_6_0_is_recovered_intact: recover(V0_6),
 
-#[tokio::test]
-async fn the_backup_of_0_2_0_is_restored_intact() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_2_0).await?, "cluster.zwermbak", None).await
-}
-
-#[tokio::test]
-async fn the_data_of_0_2_0_is_recovered_intact() -> Result<()> {
-    check_recovery(V0_2_0).await
-}
-
-#[tokio::test]
-async fn the_public_api_of_0_2_0_still_works() -> Result<()> {
-    check_surface(V0_2_0).await
-}
-
-#[tokio::test]
-async fn the_data_of_0_3_0_opens_intact() -> Result<()> {
-    check_data_directories(V0_3_0).await
-}
-
-/// A node that starts reports the zone in its configuration, so only one that stays down shows the stored zone.
-#[tokio::test]
-async fn the_zones_of_0_3_0_are_kept() -> Result<()> {
-    let data = ReleaseData::unpack(V0_3_0).await?;
-    let mut cluster = configure_cluster(&data)?;
-    for number in 1..=2 {
-        cluster.node_mut(number).start()?;
-    }
-    cluster.all_ready().await?;
-    for number in 1..=2 {
-        let status = cluster.node(number).status().await?;
-        let nodes = status["nodes"].as_array().context("the status lists no nodes")?;
-        for (zone, member) in ZONES.into_iter().zip(1..) {
-            let row = nodes.iter().find(|row| row["name"] == format!("node-{member}"));
-            ensure!(row.is_some_and(|row| row["zone"] == zone), "node-{member} is not in {zone}: {nodes:?}");
-        }
-    }
-    cluster.finish().await
-}
-
-#[tokio::test]
-async fn the_backup_of_0_3_0_is_restored_intact() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_3_0).await?, "cluster.zwermbak", None).await
-}
-
-#[tokio::test]
-// CI does the same with the oldest and the newest release.
-#[ignore = "slow: ./tests/run --full"]
-async fn the_backup_of_0_3_0_is_intact_with_fewer_shards() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_3_0).await?, "cluster.zwermbak", Some(5)).await
-}
-
-#[tokio::test]
-// CI does the same with the oldest and the newest release.
-#[ignore = "slow: ./tests/run --full"]
-async fn the_data_of_0_3_0_is_recovered_intact() -> Result<()> {
-    check_recovery(V0_3_0).await
-}
-
-#[tokio::test]
-// In CI, the oldest and the newest release are checked.
-#[ignore = "slow: ./tests/run --full"]
-async fn the_public_api_of_0_3_0_still_works() -> Result<()> {
-    check_surface(V0_3_0).await
-}
-
-#[tokio::test]
-async fn the_data_of_0_4_0_opens_intact() -> Result<()> {
-    check_data_directories(V0_4_0).await
-}
-
-#[tokio::test]
-async fn the_backup_of_0_4_0_is_restored_intact() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_4_0).await?, "cluster.zwermbak", None).await
-}
-
-#[tokio::test]
-// CI does the same with the oldest and the newest release.
-#[ignore = "slow: ./tests/run --full"]
-async fn the_backup_of_0_4_0_is_intact_with_fewer_shards() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_4_0).await?, "cluster.zwermbak", Some(5)).await
-}
-
-#[tokio::test]
-// CI does the same with the oldest and the newest release.
-#[ignore = "slow: ./tests/run --full"]
-async fn the_data_of_0_4_0_is_recovered_intact() -> Result<()> {
-    check_recovery(V0_4_0).await
-}
-
-#[tokio::test]
-// In CI, the oldest and the newest release are checked.
-#[ignore = "slow: ./tests/run --full"]
-async fn the_public_api_of_0_4_0_still_works() -> Result<()> {
-    check_surface(V0_4_0).await
-}
-
-#[tokio::test]
-async fn the_data_of_0_5_0_opens_intact() -> Result<()> {
-    check_data_directories(V0_5_0).await
-}
-
-#[tokio::test]
-async fn the_backup_of_0_5_0_is_restored_intact() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_5_0).await?, "cluster.zwermbak", None).await
-}
-
-#[tokio::test]
-async fn the_backup_of_0_5_0_is_intact_with_fewer_shards() -> Result<()> {
-    check_backup(&ReleaseData::unpack(V0_5_0).await?, "cluster.zwermbak", Some(5)).await
-}
-
-#[tokio::test]
-async fn the_data_of_0_5_0_is_recovered_intact() -> Result<()> {
-    check_recovery(V0_5_0).await
-}
-
-#[tokio::test]
-async fn the_public_api_of_0_5_0_still_works() -> Result<()> {
-    check_surface(V0_5_0).await
+    // In CI, the rows above do the same with other releases.
+    #[ignore = "slow: ./tests/run --full"]
+    the_data_of_0_1_0_opens_with_max_level_6: open_directories(V0_1, &["cluster.max_level=6"]),
+    #[ignore = "slow: ./tests/run --full"]
+    the_data_of_0_6_0_opens_with_max_level_6: open_directories(V0_6, &["cluster.max_level=6"]),
+    #[ignore = "slow: ./tests/run --full"]
+    the_data_of_0_1_0_waits_until_a_missing_node_is_removed: remove_the_missing_node(V0_1),
+    #[ignore = "slow: ./tests/run --full"]
+    the_data_of_0_5_0_waits_until_a_missing_node_starts: start_the_missing_node(V0_5),
+    #[ignore = "slow: ./tests/run --full"]
+    the_backup_of_0_3_0_is_intact_with_fewer_shards: restore_with_shards(V0_3, 5),
+    #[ignore = "slow: ./tests/run --full"]
+    the_backup_of_0_4_0_is_intact_with_fewer_shards: restore_with_shards(V0_4, 5),
+    #[ignore = "slow: ./tests/run --full"]
+    the_backup_of_0_5_0_is_intact_with_fewer_shards: restore_with_shards(V0_5, 5),
+    #[ignore = "slow: ./tests/run --full"]
+    the_data_of_0_3_0_is_recovered_intact: recover(V0_3),
+    #[ignore = "slow: ./tests/run --full"]
+    the_data_of_0_4_0_is_recovered_intact: recover(V0_4),
+    #[ignore = "slow: ./tests/run --full"]
+    the_data_of_0_5_0_is_recovered_intact: recover(V0_5),
 }

@@ -1,175 +1,238 @@
-//! Rolling upgrades to a new feature level under load, the conversion of the routes, and an attempted rollback.
+//! Rolling upgrades and a rollback under load, with the real binary of the previous release. Start at [`upgrade_and_roll_back`].
 //!
-//! `cluster.max_level` simulates the old version by limiting the current binary to that version's feature level.
-//! `upgrade_from_release` uses the real binary of the previous release instead.
+//! Only `./tests/run --full` builds that binary. To run these tests alone, use `./tests/run --full upgrade::`.
+
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::{Value, json};
-use zwerm_harness::ctl::{ctl_fails, ctl_json};
-use zwerm_harness::rolling_load::{Load, version};
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, get, until};
-use zwerm_state_machine::level::NEWEST;
+use serde_json::json;
+use zwerm_harness::cli::zwerm;
+use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::rolling_load::Load;
+use zwerm_harness::{Cluster, DEADLINE, Node, previous_release, until, zwerm_binary};
+use zwerm_state_machine::level::{Level, NEWEST};
 
+use crate::released::{RELEASED_LEVEL, expect_blocked_by, wait_until_serving};
 use crate::upgrade_devices::Devices;
 
-const OLD_VERSION: &[&str] = &["cluster.max_level=1", "cluster.shards=4"];
-const NEW_VERSION: &[&str] = &["cluster.shards=4"];
-const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];
-/// The size of the clusters whose routes are converted. With more than three nodes, each lacks replicas of some shards.
-const CONVERTED_NODES: usize = 4;
 /// Frequent snapshots make the two versions send snapshots to each other as well as log entries.
-const CONVERTED_SETTINGS: [&str; 2] = ["cluster.shards=4", "cluster.snapshot_entries=100"];
+const SETTINGS: [&str; 2] = ["cluster.shards=4", "cluster.snapshot_entries=100"];
 
-/// Waits until a node reports this feature level, and these nodes as blocking the next one.
-async fn levels(cluster: &Cluster, node: usize, level: u32, held_back_by: &[&str]) -> Result<()> {
-    let is_expected =
-        |levels: &Value| levels["cluster"] == level && levels["held_back_by"] == json!(held_back_by);
-    until(&format!("node {node} to report feature level {level}"), DEADLINE, async || {
-        is_expected(&cluster.node(node).status().await.ok()?["levels"]).then_some(())
-    })
-    .await
-    .map(drop)
+/// A binary that the nodes can run.
+struct Binary {
+    /// The version that its nodes report.
+    version: &'static str,
+    path: PathBuf,
 }
 
-/// Waits until the leader of each shard reports `replicas` voters.
-async fn replicas(cluster: &Cluster, replicas: usize) -> Result<()> {
-    until(&format!("{replicas} replicas of each shard"), 4 * DEADLINE, async || {
-        let mut led = 0;
-        for node in cluster.nodes() {
-            let status = node.status().await.ok()?;
-            let groups = status["groups"].as_array()?.iter().filter(|group| group["state"] == "leader");
-            for shard in groups.filter(|group| group["group"] != "control") {
-                led += usize::from(shard["voters"].as_array()?.len() == replicas);
+impl Binary {
+    fn release() -> Result<Self> {
+        Ok(Self { version: "0.6.0", path: previous_release()? })
+    }
+
+    fn current() -> Result<Self> {
+        Ok(Self { version: env!("CARGO_PKG_VERSION"), path: zwerm_binary()? })
+    }
+}
+
+/// A cluster with clients that notice every lost message.
+struct LoadedCluster {
+    cluster: Cluster,
+    load: Load,
+    devices: Devices,
+    /// The users and API tokens that were created so far, which have the same names.
+    names: Vec<String>,
+    /// The payloads in the stream.
+    history: Vec<String>,
+}
+
+impl LoadedCluster {
+    /// Starts nodes of the previous release with these additional settings, and gives them a user, a token and a stream.
+    async fn start(nodes: u16, settings: &[&str]) -> Result<Self> {
+        let mut cluster = Cluster::configure(nodes, &[&SETTINGS, settings].concat())?;
+        for number in 1..=nodes.into() {
+            cluster.node_mut(number).set_binary(previous_release()?);
+        }
+        cluster.run().await?;
+        let nodes: Vec<_> = cluster.nodes().iter().map(Node::mqtt).collect();
+        let load = Load::start(nodes.clone()).await;
+        let mut devices = Devices::new(nodes);
+        devices.join();
+        let mut loaded = Self { cluster, load, devices, names: Vec::new(), history: Vec::new() };
+        loaded.add_user_and_token(1).await?;
+        ctl_json(&loaded.cluster, 1, &["connector", "add-stream", "history", "history"]).await?;
+        loaded.append_to_stream(1).await?;
+        Ok(loaded)
+    }
+
+    fn size(&self) -> usize {
+        self.cluster.nodes().len()
+    }
+
+    async fn wait_for_progress(&mut self) -> Result<()> {
+        self.load.wait_for_progress().await?;
+        self.devices.wait_for_progress().await
+    }
+
+    async fn stop(&mut self, number: usize) -> Result<()> {
+        let status = self.cluster.node_mut(number).terminate(2 * DEADLINE).await?;
+        ensure!(status.success(), "node {number} exited with {status}");
+        Ok(())
+    }
+
+    fn start_node(&mut self, number: usize, binary: &Binary) -> Result<()> {
+        self.cluster.node_mut(number).set_binary(&binary.path);
+        self.cluster.node_mut(number).start()
+    }
+
+    /// Restarts one node with this binary. Messages must flow before, while and after it is down.
+    async fn restart(&mut self, number: usize, binary: &Binary) -> Result<()> {
+        self.wait_for_progress().await?;
+        self.stop(number).await?;
+        self.wait_for_progress().await?;
+        self.start_node(number, binary)?;
+        self.cluster.all_ready().await?;
+        let version = &self.cluster.node(number).status().await?["version"];
+        ensure!(version == binary.version, "node {number} runs {version} instead of {}", binary.version);
+        self.append_to_stream(number).await
+    }
+
+    /// Publishes a message to the stream, and checks that every node lists all its messages in order.
+    async fn append_to_stream(&mut self, node: usize) -> Result<()> {
+        let payload = self.history.len().to_string();
+        let address = self.cluster.node(node).mqtt();
+        let (host, port) = (address.ip().to_string(), address.port().to_string());
+        let output =
+            zwerm(&["pub", "-h", &host, "-p", &port, "-q", "2", "-t", "history", "-m", &payload]).await?;
+        ensure!(output.status.success(), "publishing: {}", String::from_utf8_lossy(&output.stderr));
+        self.history.push(payload);
+        let expected = json!(self.history);
+        for number in 1..=self.size() {
+            until(&format!("node {number} to list the messages {expected}"), DEADLINE, async || {
+                let list =
+                    ctl_json(&self.cluster, number, &["connector", "messages", "history"]).await.ok()?;
+                let payloads: Vec<_> = list.as_array()?.iter().map(|row| &row["payload"]["text"]).collect();
+                (json!(payloads) == expected).then_some(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts every node in turn with this binary. Halfway, new devices join, and both versions change the control group.
+    async fn restart_all(&mut self, binary: &Binary) -> Result<()> {
+        for number in 1..=self.size() {
+            self.restart(number, binary).await?;
+            if number == self.size() / 2 {
+                self.devices.join();
+                self.add_user_and_token(1).await?;
+                self.add_user_and_token(self.size()).await?;
             }
         }
-        (led == 4).then_some(())
-    })
-    .await
-    .map(drop)
+        Ok(())
+    }
+
+    async fn add_user_and_token(&mut self, node: usize) -> Result<()> {
+        let name = format!("name-{}", self.names.len());
+        ctl_json(&self.cluster, node, &["user", "add", &name, "--no-password"]).await?;
+        ctl_json(&self.cluster, node, &["token", "add", &name, "--role", "read"]).await?;
+        self.names.push(name);
+        Ok(())
+    }
+
+    /// Checks that every node is at this feature level, and has all users and tokens.
+    async fn check_nodes(&self, level: Level) -> Result<()> {
+        for number in 1..=self.size() {
+            until(&format!("node {number} to report feature level {level}"), DEADLINE, async || {
+                let status = self.cluster.node(number).status().await.ok()?;
+                (status["levels"]["cluster"] == level).then_some(())
+            })
+            .await?;
+            for kind in ["user", "token"] {
+                until(&format!("node {number} to list the {kind}s {:?}", self.names), DEADLINE, async || {
+                    let list = ctl_json(&self.cluster, number, &[kind, "list"]).await.ok()?;
+                    let names: Vec<_> = list.as_array()?.iter().map(|row| &row["name"]).collect();
+                    (json!(names) == json!(self.names)).then_some(())
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the clients and the nodes. Fails if a message was lost, or a node has panicked or rebuilt its storage.
+    async fn finish(mut self) -> Result<()> {
+        self.wait_for_progress().await?;
+        let commands = self.devices.finish().await?;
+        println!("{commands} commands arrived without a gap; {}", self.load.finish().await?);
+        for (node, number) in self.cluster.nodes().iter().zip(1..) {
+            ensure!(!node.data_dir().join("damaged").exists(), "node {number} considered its data damaged");
+        }
+        self.cluster.finish().await
+    }
+}
+
+/// Upgrades a cluster of the previous release node by node, rolls it back, and upgrades it again.
+async fn upgrade_and_roll_back(nodes: u16) -> Result<()> {
+    let (release, current) = (Binary::release()?, Binary::current()?);
+    let mut loaded = LoadedCluster::start(nodes, &[]).await?;
+    loaded.check_nodes(RELEASED_LEVEL).await?;
+
+    // One node that holds the feature level keeps a rollback possible, even after all nodes were upgraded.
+    let hold = format!("cluster.max_level={RELEASED_LEVEL}");
+    loaded.cluster.node_mut(1).set_settings(&[&SETTINGS[..], &[&hold]].concat());
+    loaded.restart_all(&current).await.context("upgrading with the feature level held")?;
+    loaded.check_nodes(RELEASED_LEVEL).await?;
+
+    loaded.restart_all(&release).await.context("rolling back")?;
+    loaded.check_nodes(RELEASED_LEVEL).await?;
+
+    loaded.cluster.node_mut(1).set_settings(&SETTINGS);
+    loaded.restart_all(&current).await.context("upgrading")?;
+    loaded.check_nodes(NEWEST).await?;
+    loaded.devices.join();
+    loaded.finish().await
 }
 
 #[tokio::test]
-async fn a_rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level() -> Result<()> {
-    let mut cluster = Cluster::start_with(3, OLD_VERSION).await?;
-    let load = Load::start((1..=3).map(|node| cluster.mqtt(node)).collect()).await;
-    levels(&cluster, 2, 1, &[]).await?;
-    let error = ctl_fails(&cluster, 2, &["cluster", "replicas", "1"]).await?;
-    ensure!(
-        error.contains("feature level 2 is required") && error.contains("node-1, node-2, node-3"),
-        "{error}"
-    );
-
-    for number in 1..=3 {
-        load.wait_for_progress().await?;
-        let status = cluster.node_mut(number).terminate(2 * DEADLINE).await?;
-        ensure!(status.success(), "node {number} exited with {status}");
-        cluster.node_mut(number).set_settings(NEW_VERSION);
-        cluster.node_mut(number).start()?;
-        cluster.all_ready().await?;
-        if number < 3 {
-            levels(&cluster, number, 1, &NAMES[number..]).await?;
-            let error = ctl_fails(&cluster, 3, &["cluster", "replicas", "1"]).await?;
-            let blockers = NAMES[number..].join(", ");
-            let verb = if number == 2 { "does" } else { "do" };
-            ensure!(error.contains(&format!("{blockers} {verb} not support it")), "{error}");
-        }
-    }
-    for number in 1..=3 {
-        levels(&cluster, number, NEWEST, &[]).await?;
-    }
-    let listed = ctl_json(&cluster, 1, &["node", "list"]).await?;
-    for row in listed.as_array().into_iter().flatten() {
-        ensure!(row["newest_level"] == NEWEST && row["cluster_level"] == NEWEST, "{row}");
-    }
-    let metrics = get(cluster.node(3).http(), "/metrics").await?.body;
-    let level = format!("zwerm_cluster_level {NEWEST}\n");
-    for line in [&*level, "zwerm_cluster_level_held_back 0\n", "zwerm_cluster_replicas 3\n"] {
-        ensure!(metrics.contains(line), "no {line} in {metrics}");
-    }
-
-    for number in [1, 3] {
-        let text = number.to_string();
-        let response = ctl_json(&cluster, 2, &["cluster", "replicas", &text]).await?;
-        ensure!(response["replicas"] == number && response["nodes"] == 3, "{response}");
-        replicas(&cluster, number).await?;
-        load.wait_for_progress().await?;
-    }
-    let error = ctl_fails(&cluster, 2, &["cluster", "replicas", "2"]).await?;
-    ensure!(error.contains("invalid replica count 2"), "{error}");
-
-    // A rollback to the old version fails at startup, with an error that states the remedy.
-    cluster.node_mut(3).terminate(2 * DEADLINE).await?;
-    cluster.node_mut(3).set_settings(OLD_VERSION);
-    cluster.node_mut(3).start()?;
-    let status = cluster.node_mut(3).wait_for_exit(DEADLINE).await?;
-    let log = cluster.node(3).log_tail(5);
-    let error = format!("the cluster is at feature level {NEWEST}");
-    ensure!(status.code() == Some(1) && log.contains(&error), "{status}: {log}");
-    ensure!(log.contains("cluster.max_level limits it"), "{log}");
-    cluster.node_mut(3).set_settings(NEW_VERSION);
-    cluster.node_mut(3).start()?;
-    cluster.all_ready().await?;
-    drop(Client::connect(Options::new(cluster.mqtt(3), "back", version(1))).await?);
-    load.wait_for_progress().await?;
-    println!("rolling upgrade: {}", load.finish().await?);
-    cluster.finish().await
-}
-
-/// Returns the memory that a node reports for each route.
-async fn bytes_per_route(cluster: &Cluster, node: usize) -> Result<f64> {
-    let metrics = get(cluster.node(node).http(), "/metrics").await?.body;
-    let gauge = |name: &str| -> Result<f64> {
-        let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        Ok(value.with_context(|| format!("node {node} does not report {name}"))?.parse()?)
-    };
-    Ok(gauge("zwerm_cluster_route_bytes")? / gauge("zwerm_cluster_routes")?)
-}
-
-/// Upgrades a running cluster of feature level 3 node by node. Devices join before, during and after the upgrade, and
-/// none of them may miss a message. The last node's return converts the routes.
-async fn upgrade_and_convert_routes(cluster: &mut Cluster) -> Result<()> {
-    let nodes: Vec<_> = (1..=CONVERTED_NODES).map(|node| cluster.mqtt(node)).collect();
-    let load = Load::start(nodes.clone()).await;
-    let mut devices = Devices::new(nodes);
-    devices.join();
-    let mut with_text = 0.0;
-    for number in 1..=CONVERTED_NODES {
-        devices.wait_for_progress().await?;
-        let status = cluster.node_mut(number).terminate(2 * DEADLINE).await?;
-        ensure!(status.success(), "node {number} exited with {status}");
-        load.wait_for_progress().await?;
-        devices.wait_for_progress().await?;
-        if number == CONVERTED_NODES {
-            levels(cluster, 1, 3, &[&format!("node-{number}")]).await?;
-            with_text = bytes_per_route(cluster, 1).await?;
-        }
-        cluster.node_mut(number).set_settings(&CONVERTED_SETTINGS);
-        cluster.node_mut(number).start()?;
-        devices.join();
-        cluster.all_ready().await?;
-    }
-    devices.join();
-    for number in 1..=CONVERTED_NODES {
-        levels(cluster, number, NEWEST, &[]).await?;
-        // Most routes are still those of level 3, so compacting only new ones would not be enough.
-        let compact = bytes_per_route(cluster, number).await?;
-        ensure!(
-            compact < with_text / 4.0,
-            "a route takes {compact} B on node {number}, and took {with_text} B"
-        );
-    }
-    devices.join();
-    load.wait_for_progress().await?;
-    println!("{} commands arrived without a gap; {}", devices.finish().await?, load.finish().await?);
-    Ok(())
-}
-
-#[tokio::test]
-// In CI, the rolling upgrade above passes the same feature level under load.
 #[ignore = "slow: ./tests/run --full"]
-async fn routes_are_converted_under_load_without_loss() -> Result<()> {
-    let settings = [&CONVERTED_SETTINGS[..], &["cluster.max_level=3"]].concat();
-    let mut cluster = Cluster::start_with(CONVERTED_NODES.try_into()?, &settings).await?;
-    upgrade_and_convert_routes(&mut cluster).await?;
-    cluster.finish().await
+async fn three_nodes_are_upgraded_and_rolled_back_under_load_without_loss() -> Result<()> {
+    upgrade_and_roll_back(3).await
+}
+
+/// With more than three nodes, each lacks the replicas of some shards, and must call nodes of the other version for them.
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn four_nodes_are_upgraded_and_rolled_back_under_load_without_loss() -> Result<()> {
+    upgrade_and_roll_back(4).await
+}
+
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn a_cluster_held_at_level_6_is_upgraded_under_load_without_loss() -> Result<()> {
+    let current = Binary::current()?;
+    let mut loaded = LoadedCluster::start(3, &["cluster.max_level=6"]).await?;
+    loaded.check_nodes(6).await?;
+    loaded.wait_for_progress().await?;
+
+    loaded.stop(1).await?;
+    loaded.start_node(1, &current)?;
+    for node in [2, 3] {
+        expect_blocked_by(loaded.cluster.node(1), &["node-2", "node-3"]).await?;
+        // New devices and users need the control group as well as the shards.
+        loaded.devices.join();
+        loaded.add_user_and_token(node).await?;
+        loaded.wait_for_progress().await.context("serving with two nodes of the release")?;
+        loaded.cluster.node_mut(node).ready(DEADLINE).await?;
+    }
+    expect_blocked_by(loaded.cluster.node(1), &["node-2", "node-3"]).await?;
+
+    for number in [2, 3] {
+        loaded.stop(number).await?;
+        loaded.start_node(number, &current)?;
+    }
+    wait_until_serving(&loaded.cluster).await?;
+    loaded.check_nodes(NEWEST).await?;
+    loaded.append_to_stream(1).await?;
+    loaded.finish().await
 }

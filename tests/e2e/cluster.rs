@@ -12,6 +12,7 @@ mod panics;
 mod pauses;
 mod pipelining;
 mod real_input;
+mod replicas;
 mod rolling_restart;
 mod session_limits;
 mod shared_subscriptions;

@@ -69,9 +69,14 @@ def check_large_messages(nodes: Nodes) -> None:
         expect(f"the queue of {name} is intact", texts(reader.take() for _ in queued) == queued, True)
         reader.quiet()
         reader.leave()
+    check_large_retained(nodes)
+
+
+def check_large_retained(nodes: Nodes) -> None:
+    """Checks that the payloads of every size are retained."""
     reader = nodes.new("large-retained-reader", expiry=0)
     expect("SUBACK", reader.subscribe("large/#"), 2)
-    retained = sorted([*rounds[0], *rounds[1]])
+    retained = sorted(payload(round_number, size) for round_number in range(ROUNDS) for size in SIZES)
     expect("the retained messages are intact", sorted(texts(reader.take() for _ in retained)) == retained, True)
     reader.quiet()
     reader.leave()

@@ -182,10 +182,16 @@ def wait_for_conflict(api: Api, name: str) -> None:
 
 def put_bridge(nodes: Nodes, api: Api, endpoint: Endpoint, name: str) -> None:
     """Leaves a paused bridge that has exchanged the values of one filter, and has found a conflict."""
-    for topic in ("local/old/conflict", "remote/old/conflict", "local/old/copied", "local/new/waiting"):
+    for topic in ("local/old/conflict", "local/old/copied", "local/new/waiting"):
         nodes.publish(f"{name}/{topic}", topic, retain=True)
+    api.call("PUT", f"/connectors/{name}", bridge(name, endpoint, ["old/#"]) | {"client_id": f"{name}-first"})
+    for topic in ("conflict", "copied"):
+        api.wait_for(f"/retained/message?topic={name}/remote/old/{topic}", "the copy", bool)
+    api.wait_for(f"/connectors/{name}", "the end of the exchange",
+                 lambda row: any(worker["events"].get("retained_compared") for worker in row["workers"]))
+    # The comparison after a change of the client ID finds the value that somebody else has published.
+    nodes.publish(f"{name}/remote/old/conflict", "changed", retain=True)
     api.call("PUT", f"/connectors/{name}", bridge(name, endpoint, ["old/#"]))
-    api.wait_for(f"/retained/message?topic={name}/remote/old/copied", "the copy", bool)
     wait_for_conflict(api, name)
     api.call("POST", f"/connectors/{name}/pause")
     api.wait_for(f"/connectors/{name}", "a paused worker",

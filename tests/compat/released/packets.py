@@ -70,9 +70,12 @@ class Message:
 
 
 class Client:
-    """One connection, to a session that lives for ever unless `expiry` (5.0) says otherwise."""
+    """One connection, to a session that lives for ever unless `expiry` (5.0) says otherwise.
 
-    def __init__(self, endpoint, client_id, *, v5=True, clean=False, expiry=NEVER, will=None, user=None):
+    `limits` are further properties of the CONNECT, such as ReceiveMaximum.
+    """
+
+    def __init__(self, endpoint, client_id, *, v5=True, clean=False, expiry=NEVER, will=None, user=None, **limits):
         self.name, self.v5 = client_id, v5
         self._buffer, self._messages, self._last_id = b"", deque(), 0
         self._socket = socket.create_connection(endpoint, DEADLINE)
@@ -86,7 +89,7 @@ class Client:
         if user:
             flags |= 0xC0
             payload += text(user[0]) + text(user[1])
-        properties = packed(PacketTypes.CONNECT, {"SessionExpiryInterval": expiry}) if v5 else b""
+        properties = packed(PacketTypes.CONNECT, {"SessionExpiryInterval": expiry} | limits) if v5 else b""
         self.send(0x10, text("MQTT") + bytes([5 if v5 else 4, flags]) + struct.pack("!H", 0) + properties + payload)
         answer = self.expect(CONNACK)
         self.code, self.session_present = answer[1], answer[0] == 1

@@ -1,8 +1,8 @@
-"""Holds a zwerm to all that programs written against a release may rely on: a surface*.tsv, which write.py makes.
+"""Holds a zwerm to all that programs written against a release may rely on: surface-VERSION.tsv, which write.py makes.
 
 Usage: surface.py --endpoints HOST:PORT,... --http URL,... --folder DIR --surface FILE PROGRAM
 The nodes are three of PROGRAM that only this uses, with mqtt.sys_interval=1. DIR has the files server.pem, server.key,
-ca.pem, token and users. Prints a JSON line per check. What is new is not looked at. A line of surface.tsv is a kind and
+ca.pem, token and users. Prints a JSON line per check. What is new is not looked at. A line of that file is a kind and
 what it is about:
 
 exit CODE   arguments that end so, where HOST and PORT stand for a node; with `--help` at the end they are understood,
@@ -141,7 +141,7 @@ GIVEN = {
     "listener.trusted_proxies": ["127.0.0.0/8,unix"], "storage.warn_free": ["auto", "20%", "2GiB"],
     "storage.min_free": ["auto", "10%", "1GiB"], "storage.ballast": ["auto", "1%", "16MiB"],
     "socketio.ping_interval": ["0.05", "600"], "socketio.ping_timeout": ["0.05", "600"],
-    "listener.mount_point": ["tenants/%u/"],
+    "listener.mount_point": ["tenants/%u/"], "cluster.max_level": ["7"],
 }
 DATABASE = "postgres://zwerm@127.0.0.1:1/mqtt"
 EMQX_DATABASE = {"auth.postgres.url": DATABASE, "auth.postgres.format": "emqx",
@@ -166,7 +166,11 @@ TOGETHER = [
      "auth.http.body": '["user=${username}"]', "auth.http.acl_url": "http://127.0.0.1:1/acl",
      "auth.http.acl_method": "get", "auth.http.acl_headers": '["X-Client: ${clientid}"]',
      "auth.http.acl_body": '["topic=${topic}"]', "auth.http.acl_cache": "0", "auth.http.acl_cache_size": "65536",
-     "auth.http.acl_wait": "3600"},
+     "auth.http.acl_wait": "3600", "auth.http.acl_deny_statuses": "403,404"},
+    {"http.sso.keys": "https://127.0.0.1:1/keys", "http.sso.ca": "ca.pem", "http.sso.issuer": "issuer",
+     "http.sso.audience": "proxy", "http.sso.user": "name", "http.sso.groups": "roles", "http.sso.read_groups": "staff",
+     "http.sso.operate_groups": "support", "http.sso.admin_groups": "admins", "http.sso.logout_url": "/logout",
+     "http.token_file": "token"},
     *({"auth.http.url": "http://127.0.0.1:1/login", "auth.http.superuser_url": "http://127.0.0.1:1/superuser",
        "auth.http.acl_url": "http://127.0.0.1:1/acl", "auth.http.response": response, "auth.http.method": method,
        "auth.http.acl_method": method, "auth.http.encoding": encoding, "auth.http.acl_encoding": encoding}
@@ -188,7 +192,8 @@ TOGETHER = [
       for name in ["sha", "sha224", "sha256", "sha384", "sha512"]),
 ]
 # These keys are in groups, but also combine with all other keys.
-COMBINABLE = {"listener.bind", "listener.kind", "listener.cert", "listener.key", "listener.client_ca", "listener.name"}
+COMBINABLE = {"listener.bind", "listener.kind", "listener.cert", "listener.key", "listener.client_ca", "listener.name",
+              "http.token_file"}
 
 
 def write_setting_files():
@@ -234,9 +239,10 @@ def flattened(table, prefix=""):
 
 def as_text(key, value):
     """Returns a value as a flag or an environment variable takes it."""
-    # Headers and the fields of a body may contain commas.
-    if isinstance(value, list) and not (key.startswith("auth.http.") and key.endswith(("headers", "body"))):
-        return ",".join(value)
+    # Headers, the fields of a body and the names of groups may contain commas.
+    is_json = key.startswith("auth.http.") and key.endswith(("headers", "body")) or key.startswith("http.sso.")
+    if isinstance(value, list) and not is_json:
+        return ",".join(map(str, value))
     return value if isinstance(value, str) else json.dumps(value)
 
 
@@ -287,7 +293,7 @@ def fields(value, at=""):
 
 
 # Requests that change something, with all that may be in them.
-POSTED = [("/api/v1/node/drain", {"for_good": False, "force": True}), ("/api/v1/node/undrain", None),
+POSTED = [("/api/v1/node/drain", {"permanent": False, "force": True}), ("/api/v1/node/undrain", None),
           ("/api/v1/node/remove", {"node": "nobody"}), ("/api/v1/cluster/replicas", {"replicas": 3}),
           ("/api/v1/cluster/backup", None), ("/api/v1/socketio/do", {"fetch": True})]
 

@@ -7,10 +7,9 @@ Three nodes of it run on loopback addresses that no test uses, with clocks that
 say that it is kept.WRITTEN, are given what kept.py says, make the backup and are killed. Three others are asked what
 surface.py wants to know. The release must pass its own tests: ZWERM_BIN=PROGRAM ./tests/run released
 
-kept.tar.gz and surface.tsv are from version 0.1.0 (commit 95a1594). The files of 0.2.0 are from commit 7815b46, and also
-contain the data of kept_0_2.py. Those of 0.3.0 are from commit ca4f501, and also contain the data of kept_0_3.py and the
-lines of surface_0_3.py. Those of 0.4.0 are from commit 38c9d16d, and add kept_0_4.py and surface_0_4.py. Those of 0.5.0 are
-from commit 0fbc66bf, and add kept_0_5.py and surface_0_5.py. This program needs a release that has all features of 0.5.0.
+released.rs lists the commit of each archive. An archive has the data of kept.py and of each kept_0_N.py up to its version, and
+is never written again. This program needs a release that has all features of 0.6.0. Only the newest release has a surface file
+and an OpenAPI document. Delete the names that its manual calls deprecated from both, because later versions need not keep them.
 """
 
 import contextlib
@@ -30,10 +29,9 @@ import kept_0_2
 import kept_0_3
 import kept_0_4
 import kept_0_5
+import kept_0_6
 import surface
-import surface_0_3
-import surface_0_4
-import surface_0_5
+import surface_facts
 from admin_api import Api
 from kept import KEPT, USER, WRITTEN, Nodes
 
@@ -117,16 +115,18 @@ def write_kept(program, folder, version):
     with running(program, folder, *settings, environment=clocks(), web=True, zones=kept_0_3.ZONES) as processes:
         endpoints = [(address, 1883) for address in ADDRESSES]
         nodes = Nodes(endpoints)
+        apis = [Api(f"http://{address}:8080") for address in ADDRESSES]
+        kept_0_6.put_moves(apis)
         for kept in KEPT.values():
             kept.put(nodes)
         kept_0_2.put_large_messages(nodes)
         ctl = functools.partial(kept_0_2.run_ctl, program, f"http://{ADDRESSES[0]}:8080")
         kept_0_2.put_access(ctl)
-        apis = [Api(f"http://{address}:8080") for address in ADDRESSES]
         kept_0_5.put(nodes, apis[0], ctl, folder)
+        _connected = kept_0_6.put(nodes, apis[0], ctl, folder)
         kept_0_5.put_bridge(nodes, apis[0], endpoints[0], kept_0_5.SNAPSHOT_BRIDGE)
         # kept_0_3.put causes the last snapshot of the control group. What follows is therefore only in its log.
-        _connected = [*kept_0_4.put(nodes, apis[0], ctl, folder), kept_0_3.put(nodes, apis, ctl, folder)]
+        _connected += [*kept_0_4.put(nodes, apis[0], ctl, folder), kept_0_3.put(nodes, apis, ctl, folder)]
         kept_0_5.put_bridge(nodes, apis[0], endpoints[0], kept_0_5.LOG_BRIDGE)
         kept_0_4.put_suspension(endpoints, apis[0], processes[-1])
         until("readiness of the resumed node", lambda: asked(ADDRESSES[-1], "/readyz"))
@@ -137,7 +137,7 @@ def write_kept(program, folder, version):
         until("an empty outbox", lambda: back_up(program, folder / "cluster.zwermbak")["outbox"] == 0)
     with tarfile.open(Path(__file__).with_name(f"kept-{version}.tar.gz"), "w:gz") as archive:
         for name in ["node-1", "node-2", "node-3", "cluster.zwermbak", "users", kept_0_2.SOCKET_FILE,
-                     kept_0_3.GENERATED_FILE, kept_0_4.DEAD_LETTERS_FILE, kept_0_5.STREAMS_FILE]:
+                     kept_0_3.GENERATED_FILE, kept_0_4.DEAD_LETTERS_FILE, kept_0_5.STREAMS_FILE, kept_0_6.TIMES_FILE]:
             archive.add(folder / name, name)
 
 
@@ -151,9 +151,7 @@ def write_surface(program, folder, version, sources):
     (folder / "ca.pem").write_bytes((folder / "server.pem").read_bytes())
     with running(program, folder, "mqtt.sys_interval=1"), contextlib.chdir(folder):
         surface.write(program, (ADDRESSES[0], 1883), [f"http://{address}:8080" for address in ADDRESSES], file)
-        surface_0_3.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", sources, file)
-        surface_0_4.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", file)
-        surface_0_5.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", file)
+        surface_facts.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", sources, file)
         file.with_name(f"openapi-{version}.json").write_bytes(asked(ADDRESSES[0], "/api/v1/openapi.json"))
 
 

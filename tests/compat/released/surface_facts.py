@@ -1,4 +1,4 @@
-"""Checks the kinds of interface that version 0.3.0 added to those of surface.py, which has the same usage and the same file.
+"""Checks the kinds of interface that surface.py does not cover. It has the same usage, and reads the same file.
 
 result    the exit code of a command, or a field and its type in what the command prints with --json
 event     a field and its type in a presence event
@@ -8,7 +8,7 @@ chart     a value of the Helm chart with one of its types or choices
 adapter   an export of the Socket.IO adapter, a member of an exported interface, or an error code
 
 The last three are read from the source tree: the generated metrics reference, the schema of the values, and the TypeScript
-declarations. The connector definitions are in connectors-0.3.0.toml, which the commands validate.
+declarations. The connector definitions are in connectors.toml, which the commands validate.
 """
 
 import argparse
@@ -25,6 +25,8 @@ from typing import Any
 sys.path.append(str(Path(__file__).parent / "../../external/clients"))
 
 from admin_api import Api
+from kept import CENTURY
+from kept_0_5 import wait_for_usage
 from packets import Client, Unexpected
 from report import Report, parse_endpoints
 from surface import fields, missing_answers, run
@@ -38,10 +40,10 @@ REPOSITORY = HERE.parents[2]
 
 CONNECTOR = '[[connector]]\nname = "copy"\ntype = "republish"\nfrom = ["unused/#"]\ntopic = "copy/{topic}"\n'
 # These commands need no cluster.
-LOCAL_COMMANDS = ["ctl connector check connectors-0.3.0.toml", "ctl connector check invalid.toml",
+LOCAL_COMMANDS = ["ctl connector check connectors.toml", "ctl connector check invalid.toml",
                   "ctl connector check missing.toml"]
 # These commands run in order. The client `online` is connected, and a message waits for the client `offline`.
-COMMANDS = """
+CLIENT_COMMANDS = """
 ctl client list --prefix o --detail
 ctl client show online
 ctl client show offline
@@ -77,6 +79,76 @@ ctl connector apply copy.toml --dry-run
 ctl connector apply copy.toml
 ctl connector apply invalid.toml
 """.strip().splitlines()
+# These commands run in order. The client `bulk-online` is connected, and messages wait for the client `bulk-offline`. The
+# connector `rejecting` has two dead letters, and the connector `paused` has a queued message.
+BULK_COMMANDS = """
+ctl role set tenant --mount-point tenants/%u/ --max-connections 1 --max-subscriptions 1 --max-publish-rate 1
+ctl role set tenant --max-publish-bytes-rate 1KiB --max-packet-size 1KiB --max-session-expiry 1h
+ctl role set tenant --max-queued-messages 1 --max-queued-bytes 1MiB
+ctl role set tenant --mount-point #
+ctl role show tenant
+ctl role remove tenant
+ctl acl clear-cache
+ctl client list --contains ULK-
+ctl client purge bulk-offline --dry-run
+ctl client purge bulk-offline --yes
+ctl client purge nobody --yes
+ctl client kick --prefix bulk- --dry-run
+ctl client kick --prefix bulk- --connected --yes
+ctl client delete --prefix bulk- --offline --dry-run
+ctl client delete --prefix bulk- --offline --yes
+ctl retained delete bulk/# --dry-run
+ctl retained delete bulk/# --yes
+ctl connector show rejecting
+ctl connector dead-letters list rejecting --payload
+ctl connector dead-letters list nothing
+ctl connector dead-letters drop rejecting 1
+ctl connector dead-letters retry rejecting --all
+ctl connector skip paused
+ctl connector delete rejecting
+ctl connector delete paused
+""".strip().splitlines()
+# These commands run in order. The stream `history` has two retained messages, to which the offline client `replayed` and the
+# connector `strict` subscribe. That connector has them as dead letters, and one message is delayed.
+STREAM_COMMANDS = """
+ctl role set branch --mount-point branch/ --max-tenant-connections 1
+ctl role show branch
+ctl role remove branch
+ctl log-level
+ctl log-level info --node node-1
+ctl log-level info --node nobody
+ctl retained list --contains ISTORY/
+ctl retained export exported.jsonl --filter history/#
+ctl retained export exported.jsonl
+ctl delayed list later/#
+ctl delayed cancel later/# --dry-run
+ctl delayed cancel later/# --yes
+ctl connector dead-letters list strict --reason missing_value --topic history/a
+ctl connector dead-letters show strict 1
+ctl connector dead-letters drop strict --topic history/a
+ctl connector dead-letters retry strict --reason missing_value
+ctl connector show history
+ctl connector messages history --from -1h --topic history/#
+ctl connector messages history --newest-first
+ctl connector messages nothing
+ctl connector replay history --from earliest --to-client replayed --dry-run
+ctl connector replay history --from earliest --to-client replayed --yes
+ctl connector replay history --from earliest --to-connector strict --yes
+ctl connector replay history --from earliest --to-client nobody --yes
+ctl connector add-stream history history/#
+ctl connector add-stream history history/# --max-age 1d --max-messages 10 --max-bytes 1MiB --replace
+ctl connector add-stream history --max-age 30d --update
+ctl connector add-stream nothing --max-age 30d --update
+ctl connector purge history --dry-run
+ctl connector purge history --yes
+ctl connector delete history
+ctl connector delete strict
+ctl client list --offline-for 30d
+ctl client unsubscribe replayed history/#
+ctl client unsubscribe nobody history/#
+ctl retained import exported.jsonl --dry-run
+ctl retained import exported.jsonl --yes
+""".strip().splitlines()
 
 
 def results(program: str, commands: list[str], *flags: str) -> Iterator[Fact]:
@@ -88,9 +160,9 @@ def results(program: str, commands: list[str], *flags: str) -> Iterator[Fact]:
             yield from (("result", f"{command}: {field} {kind}") for field, kind in fields(json.loads(output)))
 
 
-def command_facts(program: str, endpoint: Endpoint, http: str) -> Iterator[Fact]:
-    """Yields the results of all commands, and the topic with the state of the connector that they use."""
-    shutil.copy(HERE / "connectors-0.3.0.toml", ".")
+def client_facts(program: str, endpoint: Endpoint, http: str) -> Iterator[Fact]:
+    """Yields the results of the local commands and of those for single clients, and a connector's state topic."""
+    shutil.copy(HERE / "connectors.toml", ".")
     Path("copy.toml").write_text(CONNECTOR)
     Path("invalid.toml").write_text(CONNECTOR + "nonsense = 1\n")
     yield from results(program, LOCAL_COMMANDS)
@@ -110,7 +182,45 @@ def command_facts(program: str, endpoint: Endpoint, http: str) -> Iterator[Fact]
     online = Client(endpoint, "online", clean=True, expiry=0)
     online.subscribe("surface/#", 0)
     online.publish("surface/a", "text", retain=True, ContentType="text/plain", UserProperty=[("a", "b")])
-    yield from results(program, COMMANDS, "--http", http)
+    yield from results(program, CLIENT_COMMANDS, "--http", http)
+
+
+def bulk_facts(program: str, endpoint: Endpoint, http: str) -> Iterator[Fact]:
+    """Yields the results of the commands for roles, for many clients at once, and for dead letters."""
+    api = Api(http)
+    api.call("PUT", "/connectors/rejecting", {"type": "republish", "from": ["bulk/#"], "topic": "{payload/missing}"})
+    api.call("PUT", "/connectors/paused", {"type": "republish", "from": ["bulk/a"], "topic": "unused"})
+    api.call("POST", "/connectors/paused/pause")
+    api.wait_for("/connectors/paused", "a paused worker",
+                 lambda row: [worker["state"] for worker in row["workers"]] == ["paused"])
+    offline = Client(endpoint, "bulk-offline", clean=True)
+    offline.subscribe("bulk/#")
+    offline.leave()
+    online = Client(endpoint, "bulk-online", clean=True, expiry=0)
+    for topic in ("bulk/a", "bulk/b"):
+        online.publish(topic, "{}", retain=True)
+    api.wait_for("/connectors/rejecting", "dead letters", lambda row: row["dead_letters"] == 2)
+    api.wait_for("/connectors/paused", "a queued message", lambda row: row["lag_messages"] == 1)
+    yield from results(program, BULK_COMMANDS, "--http", http)
+
+
+def stream_facts(program: str, endpoint: Endpoint, http: str) -> Iterator[Fact]:
+    """Yields the results of the commands for streams, delayed messages and exports."""
+    api = Api(http)
+    api.call("PUT", "/connectors/history", {"type": "stream", "from": ["history/#"]})
+    api.call("PUT", "/connectors/strict", {"type": "republish", "from": ["history/#"], "topic": "{payload/missing}"})
+    client = Client(endpoint, "replayed", clean=True)
+    client.publish("$delayed/3600/later/a", "{}")
+    for topic in ("history/a", "history/b"):
+        client.publish(topic, "{}", retain=True, ContentType="application/json", UserProperty=[("a", "b")],
+                       ResponseTopic="responses", CorrelationData=b"\x00\xff", MessageExpiryInterval=CENTURY)
+    client.subscribe("history/#", 1)
+    client.leave()
+    api.wait_for("/connectors/strict", "dead letters", lambda row: row["dead_letters"] == 2)
+    wait_for_usage(api, "history", messages=2)
+    yield from results(program, STREAM_COMMANDS, "--http", http)
+    for line in Path("exported.jsonl").read_text().splitlines():
+        yield from (("result", f"exported.jsonl: {field} {kind}") for field, kind in fields(json.loads(line)))
 
 
 def event_facts(endpoint: Endpoint) -> Iterator[Fact]:
@@ -185,7 +295,8 @@ def adapter_facts(repository: Path) -> Iterator[Fact]:
 
 def all_facts(program: str, endpoint: Endpoint, http: str, repository: Path) -> set[Fact]:
     """Returns the facts about a program and its source tree. It writes files to the current directory."""
-    return {*command_facts(program, endpoint, http), *event_facts(endpoint), *series_facts(repository),
+    return {*client_facts(program, endpoint, http), *event_facts(endpoint), *bulk_facts(program, endpoint, http),
+            *stream_facts(program, endpoint, http), *series_facts(repository),
             *chart_facts(repository), *adapter_facts(repository)}
 
 
@@ -193,7 +304,7 @@ def write(program: str, endpoint: Endpoint, http: str, repository: Path, file: P
     """Appends the facts about a release to the file that surface.py wrote."""
     facts = all_facts(program, endpoint, http, repository)
     if ("result", f"{LOCAL_COMMANDS[0]}: exit code 0") not in facts:
-        sys.exit("the release rejects connectors-0.3.0.toml")
+        sys.exit("the release rejects connectors.toml")
     with file.open("a") as output:
         output.writelines(f"{kind}\t{what}\n" for kind, what in sorted(facts))
 
@@ -201,7 +312,7 @@ def write(program: str, endpoint: Endpoint, http: str, repository: Path, file: P
 def check(kind: str, released: Iterable[Fact], current: Iterable[Fact]) -> None:
     """Fails unless every released fact of this kind still holds."""
     # In JSON, surface.py accepts null for a field of any type.
-    compared_as = "json" if kind.split()[0] in ("result", "event") else kind
+    compared_as = "json" if kind in ("result", "event") else kind
     wanted = [(compared_as, what) for its_kind, what in released if its_kind == kind]
     found = {(compared_as, what) for its_kind, what in current if its_kind == kind}
     if not wanted:
@@ -210,9 +321,9 @@ def check(kind: str, released: Iterable[Fact], current: Iterable[Fact]) -> None:
         raise Unexpected("not as in the release:\n" + "\n".join(missing))
 
 
-def parse_arguments(description: str | None) -> argparse.Namespace:
+def parse_arguments() -> argparse.Namespace:
     """Parses the command line that surface.py describes."""
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program")
     parser.add_argument("--endpoints", required=True, type=parse_endpoints)
     parser.add_argument("--http", required=True, type=lambda text: text.split(","))
@@ -229,7 +340,7 @@ def read_facts(file: Path) -> list[Fact]:
 
 def main() -> None:
     """Runs one check for each kind."""
-    arguments = parse_arguments(__doc__)
+    arguments = parse_arguments()
     released = read_facts(arguments.surface)
     os.chdir(arguments.folder)
     current = all_facts(arguments.program, arguments.endpoints[0], arguments.http[0], REPOSITORY)
