@@ -85,7 +85,7 @@ pub(super) struct ControlTopic {
 /// Where the rule comes from that made a decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Source {
+pub(super) enum Source {
     Login,
     Database,
     Service,

@@ -36,7 +36,7 @@ use zwerm_api_types::{Explanation, WhyQuery};
 use zwerm_broker::StreamFilter;
 
 pub(crate) use self::delayed::SearchDelayed;
-pub(crate) use self::evidence::{FindEvidence, Source};
+pub(crate) use self::evidence::FindEvidence;
 use crate::local::Local;
 use crate::topics::parse_topic;
 

@@ -398,7 +398,7 @@ fn acl_denials_name_the_rule() {
         AclDenied,
         "not allow user `anna` to receive the topic (role plant, rule 2)",
     );
-    healthy().denied_by(Some(Source::Login), "the reason").gives(
+    healthy().denied_by(Source::Login, "the reason").gives(
         Failed,
         AclDenied,
         "comes from the client's JWT",
@@ -656,7 +656,6 @@ fn a_backend_that_fails_is_told_from_one_that_denies() {
     use Cause::{AclDenied, BackendUnavailable};
     let denied_by = |source, reason: &str| healthy().denied_by(source, reason);
     denied_by(Source::Policy, "the reason").gives(Failed, AclDenied, "zwerm ctl role allow");
-    denied_by(Source::Login, "the reason").gives(Failed, AclDenied, "comes from the client's JWT");
     denied_by(Source::Database, "the reason").gives(Failed, AclDenied, "the rows in the database");
     denied_by(Source::Service, "the reason").gives(Failed, AclDenied, "the answer of the service");
     let undecided = |party: &mut Party| party.decision.as_mut().unwrap().is_undecided = true;
