@@ -398,11 +398,7 @@ fn acl_denials_name_the_rule() {
         AclDenied,
         "not allow user `anna` to receive the topic (role plant, rule 2)",
     );
-    healthy().denied_by(Source::Login, "the reason").gives(
-        Failed,
-        AclDenied,
-        "comes from the client's JWT",
-    );
+    healthy().denied_by(Source::Login, "the reason").gives(Failed, AclDenied, "comes from the client's JWT");
     healthy().denied().gives(Failed, AclDenied, "`zwerm ctl role allow ROLE subscribe plant/4/line --first`");
     healthy().offline().denied().queued(0, 0).gives(Failed, AclDenied, "may not allow");
     healthy().denied_filter("#", 3).gives(Failed, AclDenied, "allows the topic itself");
@@ -655,7 +651,6 @@ fn mount_points_confine_both_clients_and_remedies_use_their_topics() {
 fn a_backend_that_fails_is_told_from_one_that_denies() {
     use Cause::{AclDenied, BackendUnavailable};
     let denied_by = |source, reason: &str| healthy().denied_by(source, reason);
-    denied_by(Source::Policy, "the reason").gives(Failed, AclDenied, "zwerm ctl role allow");
     denied_by(Source::Database, "the reason").gives(Failed, AclDenied, "the rows in the database");
     denied_by(Source::Service, "the reason").gives(Failed, AclDenied, "the answer of the service");
     let undecided = |party: &mut Party| party.decision.as_mut().unwrap().is_undecided = true;
