@@ -160,7 +160,7 @@ async fn send(
     let query = serde_json::to_vec(query).map_err(|error| Failure::Failed(error.to_string()))?;
     let request = InspectRequest { name: name.to_owned(), query: query.into() };
     let replies = local.inspections.send(node.0, request).await;
-    replies.map_err(|error| Failure::Failed(error.to_string()))?.ok_or(Failure::OlderVersion)
+    replies.map_err(|error| Failure::Failed(error.to_string()))
 }
 
 async fn next_body(replies: &mut InspectReplies) -> Result<bytes::Bytes, Failure> {
