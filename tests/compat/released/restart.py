@@ -19,7 +19,7 @@ import kept_0_3
 import kept_0_4
 import kept_0_5
 from admin_api import Api
-from kept import KEPT, Nodes, expect, texts
+from kept import Nodes, Retained, expect, texts
 from report import Report, parse_endpoints
 
 # The release created the first of these sessions, with its subscription to this filter. The second is new.
@@ -76,7 +76,7 @@ def main() -> None:
     checks: dict[str, Callable[[], None]] = {
         "new queued messages": partial(check_queues, nodes),
         "new retained messages": partial(check_retained, nodes),
-        "old retained messages": partial(KEPT["retained messages"].check, nodes),
+        "old retained messages": partial(Retained().check, nodes),
     }
     if arguments.release >= (0, 2):
         checks["large retained messages"] = partial(kept_0_2.check_large_retained, nodes)

@@ -9,7 +9,8 @@ surface.py wants to know. The release must pass its own tests: ZWERM_BIN=PROGRAM
 
 released.rs lists the commit of each archive. An archive has the data of kept.py and of each kept_0_N.py up to its version, and
 is never written again. This program needs a release that has all features of 0.6.0. Only the newest release has a surface file
-and an OpenAPI document. Delete the names that its manual calls deprecated from both, because later versions need not keep them.
+and an OpenAPI document. Delete from both what later versions need not keep: deprecated names, and values that only older nodes
+produce, such as `null` in a field that the release always sets.
 """
 
 import contextlib
