@@ -12,6 +12,11 @@ pub fn read(bytes: &[u8]) -> Option<String> {
     (!is_malformed).then(|| text.into_owned())
 }
 
+/// Splits text into lines. A carriage return alone also ends one, or a comment could hide everything after it.
+pub fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'))
+}
+
 /// Normalizes a name or password with SASLprep (RFC 4013). SASLprep is based on the Unicode of 2002, so it rejects
 /// emoji, and it also rejects mixed-direction text. Such strings are used unchanged, as in PostgreSQL and its clients.
 /// Returns `None` if the text is empty or contains control characters.

@@ -100,7 +100,7 @@ impl Users {
     /// Returns a [`UsersError`] for the first invalid line.
     pub fn parse(text: &str) -> Result<Self, UsersError> {
         let mut by_name: BTreeMap<String, Vec<Credential>> = BTreeMap::new();
-        for (line, text) in (1..).zip(text.lines()) {
+        for (line, text) in (1..).zip(text::lines(text)) {
             let text = text.trim();
             if text.is_empty() || text.starts_with('#') {
                 continue;
@@ -199,6 +199,14 @@ mod tests {
             assert_eq!(line(name, &credential), Err(NameError), "{name:?}");
         }
         assert!(same_name("ａnna", "anna") && !same_name("anna", "Anna") && !same_name("\n", "\r"));
+    }
+
+    #[test]
+    fn every_kind_of_line_ending_ends_a_comment() {
+        let anna = line("anna", &credential(Mechanism::Sha256, "pencil")).unwrap();
+        for end in ["\n", "\r\n", "\r"] {
+            assert_eq!(Users::parse(&format!("# users{end}{anna}{end}")).unwrap().len(), 1, "{end:?}");
+        }
     }
 
     #[test]

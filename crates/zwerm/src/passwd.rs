@@ -56,9 +56,10 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     Users::read(&old).with_context(|| format!("invalid users file {}", file.display()))?;
     let old = text::read(&old).unwrap_or_default();
     let is_users_line = |line: &&str| line.split_once(':').is_some_and(|(of, _)| same_name(of.trim(), name));
-    let mut lines: Vec<String> = old.lines().filter(|line| !is_users_line(line)).map(str::to_owned).collect();
+    let mut lines: Vec<String> =
+        text::lines(&old).filter(|line| !is_users_line(line)).map(str::to_owned).collect();
     if arguments.delete {
-        ensure!(lines.len() < old.lines().count(), "{} has no user {name}", file.display());
+        ensure!(lines.len() < text::lines(&old).count(), "{} has no user {name}", file.display());
     } else {
         for credential in credentials(name, arguments.iterations)? {
             lines.push(
