@@ -18,6 +18,11 @@ pub trait NodeView: Send + Sync + 'static {
     /// Returns whether the node is ready for clients and, if not, why.
     fn readiness(&self) -> Readiness;
 
+    /// Returns what a cluster with older data waits for, until it has raised its feature level. By default there is nothing.
+    fn pending_upgrade(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the counters since startup, from which the rates are computed.
     fn totals(&self) -> Totals;
 

@@ -115,19 +115,13 @@ impl ClusterStatus {
             reasons.push(reason.clone());
             return reasons;
         }
-        if self.level < OLDEST && !self.blocked_by.is_empty() {
-            reasons.push(format!(
-                "the cluster must raise its feature level from {} to {OLDEST} before it serves clients, and waits for {}; \
-                 start all members with this version of zwerm, and remove lost ones with `zwerm ctl node remove`",
-                self.level,
-                self.blocked_by.join(", ")
-            ));
-            return reasons;
+        if let Some(reason) = self.pending_upgrade() {
+            return vec![reason];
         }
         if self.nodes.iter().all(|node| node.id != self.id) {
             reasons.push("this node has not received the cluster membership yet".to_owned());
         }
-        if self.groups.iter().all(|group| group.id != CONTROL || group.leader.is_none()) {
+        if !self.has_control_leader() {
             reasons.push("this node knows of no leader of the control group".to_owned());
         }
         if self.lease_remaining.is_none() {
@@ -150,6 +144,34 @@ impl ClusterStatus {
         }
         reasons.extend(self.storage_reasons());
         reasons
+    }
+
+    /// Returns what a cluster with older data waits for, until it has raised its feature level.
+    #[must_use]
+    pub fn pending_upgrade(&self) -> Option<String> {
+        if !(1..OLDEST).contains(&self.level) {
+            return None;
+        }
+        let own = self.nodes.iter().find(|node| node.id == self.id).map(|node| &node.name);
+        let others: Vec<&str> =
+            self.blocked_by.iter().filter(|name| Some(*name) != own).map(String::as_str).collect();
+        let mut reason = format!(
+            "the cluster must raise its feature level from {} to {OLDEST} before it serves clients",
+            self.level
+        );
+        if !others.is_empty() {
+            reason +=
+                &format!(", and waits for {}; start each with this version of zwerm", others.join(", "));
+            // A removal needs a quorum.
+            if self.has_control_leader() {
+                reason += ", or remove it with `zwerm ctl node remove` if it is lost";
+            }
+        }
+        Some(reason)
+    }
+
+    fn has_control_leader(&self) -> bool {
+        self.groups.iter().any(|group| group.id == CONTROL && group.leader.is_some())
     }
 
     fn storage_reasons(&self) -> Vec<String> {

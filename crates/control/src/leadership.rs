@@ -12,7 +12,7 @@ use zwerm_state_machine::Control;
 use zwerm_state_machine::records::{NodeDown, control_command::Command};
 
 use crate::context::NodeContext;
-use crate::groups::{CONTROL, Groups, control_request};
+use crate::groups::{CONTROL, Groups};
 use crate::lease::Lease;
 use crate::proposal_router::ProposalRouter;
 use crate::symptoms::Symptoms;
@@ -37,8 +37,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// its absence.
 pub async fn step_down(ctx: &NodeContext, proposals: &ProposalRouter, groups: &Groups) {
     let node_down = NodeDown { id: ctx.own.id, incarnation: ctx.own.incarnation() };
-    let request = control_request(Command::NodeDown(node_down), false);
-    let proposed = tokio::time::timeout(NODE_DOWN_TIMEOUT, proposals.propose(request)).await;
+    let proposed =
+        tokio::time::timeout(NODE_DOWN_TIMEOUT, proposals.propose_control(Command::NodeDown(node_down)))
+            .await;
     if proposed.is_err() {
         tracing::info!("shutting down without a quorum; the other nodes will detect it");
     }

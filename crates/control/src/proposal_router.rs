@@ -93,8 +93,8 @@ impl ProposalRouter {
     /// Proposes a command to the control group. Returns `None` if there is no reply within [`PROPOSAL_TIMEOUT`], or if this
     /// version cannot decode it.
     pub async fn propose_control(&self, command: Command) -> Option<Reply> {
-        // Removing a lost member is what lets a cluster with older data raise its level.
-        let waits_for_level = !matches!(command, Command::Leave(_));
+        // A cluster with older data already changes its members, which it needs in order to raise its level.
+        let waits_for_level = !matches!(command, Command::Leave(_) | Command::NodeDown(_));
         let request = control_request(command, false);
         // Boxed so that callers' futures do not nest the whole proposal future.
         let proposed = Box::pin(async {

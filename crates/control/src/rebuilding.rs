@@ -21,6 +21,7 @@ use zwerm_state_machine::Control;
 use crate::admission::Admission;
 use crate::context::NodeContext;
 use crate::joining::PROTOCOL_VERSION;
+use crate::levels::is_outdated;
 use crate::node_info::NodeInfoSource;
 
 /// The interval between two requests.
@@ -75,6 +76,11 @@ pub async fn request_rebuild(peers: &Peers, request: &RebuildRequest) -> Result<
             !member.cluster_id.is_empty() && cluster_id.as_ref().is_none_or(|own| *own == member.cluster_id)
         };
         let Some(member) = answer.ok().filter(is_ours) else { continue };
+        // It may not know rebuilds, and would replace this node without checking that the data has other copies.
+        if is_outdated(&member) {
+            reason = format!("node {} runs an older version of zwerm; upgrade it first", member.name);
+            continue;
+        }
         peers.learn(member.id, member.incarnation, &member.cluster_addr);
         match peers.join(member.id, join_request(successor.clone(), predecessor.unwrap_or_default())).await {
             Ok(reply) if reply.bootstrap.is_some() => return Ok(member.cluster_id),

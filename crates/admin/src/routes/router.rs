@@ -133,6 +133,11 @@ async fn handle(route: &Route, call: &mut Call, body: Body) -> Result<Response, 
         _permit = shared.bodies.admit(bytes).await?;
         call.body = read_body(body, max_bytes).await?;
     }
+    if route.needs_upgraded_cluster()
+        && let Some(reason) = shared.node.view.pending_upgrade()
+    {
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, reason));
+    }
     Ok((route.handler)(call).await)
 }
 

@@ -69,6 +69,14 @@ impl Route {
         })
     }
 
+    /// Returns whether it would only time out in a cluster that has yet to raise its feature level.
+    pub(super) fn needs_upgraded_cluster(&self) -> bool {
+        let action = self.path.rsplit('/').next().unwrap_or_default();
+        let works_meanwhile =
+            matches!(action, "remove" | "drain" | "undrain" | "log-level" | "code" | "login" | "logout");
+        self.audit.is_some() && !works_meanwhile
+    }
+
     pub(super) fn publishes(&self) -> bool {
         self.path == "/api/v1/publish"
     }

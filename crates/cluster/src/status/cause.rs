@@ -157,6 +157,20 @@ mod tests {
     }
 
     #[test]
+    fn older_data_names_the_other_members_and_suggests_a_removal_only_with_a_quorum() {
+        let mut status =
+            ClusterStatus { level: 6, blocked_by: vec!["n1".into(), "n3".into()], ..without_lease() };
+        let waiting = "the cluster must raise its feature level from 6 to 7 before it serves clients, and waits for n3; \
+                       start each with this version of zwerm";
+        assert_eq!(
+            status.not_ready(),
+            [format!("{waiting}, or remove it with `zwerm ctl node remove` if it is lost")]
+        );
+        status.groups[0].leader = None;
+        assert_eq!(status.not_ready(), [waiting]);
+    }
+
+    #[test]
     fn a_link_to_a_failed_node_is_not_broken() {
         let mut status = ClusterStatus { unreachable_peers: vec![2, 3], ..without_lease() };
         status.nodes[1].up = false;

@@ -234,6 +234,11 @@ impl NodeView for View {
         Readiness::from_reasons(self.not_ready(&self.cluster.status()))
     }
 
+    fn pending_upgrade(&self) -> Option<String> {
+        // The status is too expensive for every published message.
+        if self.cluster.control.is_upgraded() { None } else { self.cluster.status().pending_upgrade() }
+    }
+
     fn totals(&self) -> Totals {
         self.sampler.totals()
     }
