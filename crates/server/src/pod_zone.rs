@@ -2,7 +2,7 @@
 //!
 //! Since version 1.35, Kubernetes copies the node's zone label to the pod, from where the chart passes it on. With older
 //! versions, the chart can pass the node's name instead, and the label is read from the API. The two variables are not
-//! configuration keys, because older images, which the chart must still run, reject unknown keys. Start at [`resolve`].
+//! configuration keys, because only the chart sets them. Start at [`resolve`].
 
 use std::ffi::OsString;
 use std::time::Duration;

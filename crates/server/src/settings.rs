@@ -354,7 +354,7 @@ pub(crate) fn http(config: &Config) -> anyhow::Result<HttpSettings> {
     let (sso, sso_keys) = single_sign_on::load(config)?.unzip();
     let server = zwerm_admin::Settings {
         token_file: http.token_file.clone(),
-        // This is not a configuration key, because older images, which the chart must still run, reject unknown keys.
+        // This is not a configuration key, because only the chart sets it.
         denies_sidecars: std::env::var_os("ZWERM_POD_DENY_SIDECARS").is_some_and(|value| value == "true"),
         sso,
         certificates,

@@ -16,7 +16,7 @@ use crate::network::Side;
 /// The node whose disk is small enough to fill.
 pub(crate) const SMALL_DISK_NODE: Side = 3;
 
-/// The default of `cluster.failure_timeout`. The nodes do not set the key, because earlier releases reject it.
+/// The default of `cluster.failure_timeout`.
 pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The behavior of a disk.

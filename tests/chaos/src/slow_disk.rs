@@ -1,7 +1,7 @@
 //! Disks that can be slowed down or hung. A node preloads the library in `slow_disk.c`, which delays its writes and syncs
 //! according to a file that both processes share.
 //!
-//! This needs no privileges and no support from the broker, so it also works with earlier releases. It does need a C
+//! This needs no privileges and no support from the broker. It does need a C
 //! compiler and a dynamically linked binary. Start at `SlowDisk::attach`.
 
 use std::fs::{self, File};

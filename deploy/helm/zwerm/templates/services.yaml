@@ -33,7 +33,7 @@ spec:
     - name: {{ $kind }}
       port: {{ int (index $.Values.listeners $kind).port }}
       targetPort: {{ $kind }}
-      {{- if and (eq $kind "ws") ($.Values.gateway.ws).parentRefs }}
+      {{- if and (eq $kind "ws") (($.Values.gateway).ws).parentRefs }}
       # Some Gateways reject WebSocket upgrades without this.
       appProtocol: kubernetes.io/ws
       {{- end }}
