@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::timeout;
 use zwerm_harness::cli::add_user;
-use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::ctl::{ctl_fails, ctl_json};
 use zwerm_harness::raw::{Connect, try_connect};
 use zwerm_harness::{
     Certificates, Cluster, DEADLINE, Node, Program, Transport, Version, get, python, repository, until,
@@ -283,6 +283,8 @@ async fn start_the_missing_node(release: Release) -> Result<()> {
 
 async fn remove_the_missing_node(release: Release) -> Result<()> {
     let fixture = Fixture::without_node_2(release).await?;
+    let error = ctl_fails(&fixture.cluster, 1, &["user", "add", "early", "--no-password"]).await?;
+    ensure!(error.contains("must raise its feature level"), "{error}");
     // The command fails until the control group has declared the node down.
     let remove = async || ctl_json(&fixture.cluster, 1, &["node", "remove", "node-2"]).await;
     until_ok("the removal of node-2", 2 * DEADLINE, remove).await?;

@@ -236,3 +236,32 @@ async fn a_cluster_held_at_level_6_is_upgraded_under_load_without_loss() -> Resu
     loaded.append_to_stream(1).await?;
     loaded.finish().await
 }
+
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn a_majority_rolls_back_while_a_missing_node_keeps_the_level_from_rising() -> Result<()> {
+    let mut loaded = LoadedCluster::start(3, &["cluster.max_level=6"]).await?;
+    loaded.wait_for_progress().await?;
+    for number in [3, 2, 1] {
+        loaded.stop(number).await?;
+    }
+    for number in [1, 2] {
+        loaded.start_node(number, &Binary::current()?)?;
+    }
+    until("both nodes to be in the control group's log", 2 * DEADLINE, async || {
+        let status = loaded.cluster.node(1).status().await.ok()?;
+        (status["levels"]["held_back_by"] == json!(["node-3"])).then_some(())
+    })
+    .await?;
+
+    for number in [1, 2] {
+        loaded.stop(number).await?;
+    }
+    for number in 1..=3 {
+        loaded.start_node(number, &Binary::release()?)?;
+    }
+    loaded.cluster.all_ready().await?;
+    loaded.check_nodes(6).await?;
+    loaded.append_to_stream(1).await?;
+    loaded.finish().await
+}

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use zwerm_control::{
-    CONTROL, Pause, QuorumHealth, ZoneLoss, blocking_nodes, group_of, is_replacing, quorum_health,
-    under_replicated_shards, zone_losses,
+    CONTROL, Pause, QuorumHealth, ZoneLoss, blocking_nodes, describe_outdated, group_of, is_replacing,
+    quorum_health, under_replicated_shards, zone_losses,
 };
 use zwerm_raft::{Fault, GroupStatus, NodeId};
 use zwerm_state_machine::Control;
@@ -151,6 +151,9 @@ impl ClusterStatus {
     pub fn pending_upgrade(&self) -> Option<String> {
         if !(1..OLDEST).contains(&self.level) {
             return None;
+        }
+        if self.nodes.is_empty() && !self.blocked_by.is_empty() {
+            return Some(describe_outdated(&self.blocked_by));
         }
         let own = self.nodes.iter().find(|node| node.id == self.id).map(|node| &node.name);
         let others: Vec<&str> =

@@ -139,10 +139,7 @@ impl Bootstrap {
                 return;
             }
             if nodes != reported {
-                tracing::warn!(
-                    ?nodes,
-                    "waiting for members that do not support feature level {OLDEST}; upgrade or stop them"
-                );
+                tracing::warn!("{}", levels::describe_outdated(&nodes));
                 reported = nodes;
             }
             tokio::time::sleep(DISCOVERY_INTERVAL).await;
@@ -251,7 +248,8 @@ impl Bootstrap {
         }
         if let Some(node) = members.iter().find(|node| levels::is_outdated(node)) {
             return format!(
-                "cannot join cluster {}: node {} does not support feature level {OLDEST}; upgrade it first",
+                "cannot join cluster {}: node {} does not support feature level {OLDEST}; upgrade it, or remove its \
+                 cluster.max_level",
                 node.cluster_id, node.name
             );
         }

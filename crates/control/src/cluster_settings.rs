@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use thiserror::Error;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{Level, REPLICA_CHOICES, level_from_wire};
+use zwerm_state_machine::level::{Level, OLDEST, REPLICA_CHOICES, level_from_wire};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{RaiseLevel, Refusal, SetReplicas};
 
+use crate::levels::blocking_nodes;
 use crate::membership::Membership;
 use crate::proposal_router::ProposalRouter;
 use crate::view::ControlView;
@@ -32,13 +33,24 @@ pub(crate) fn next_level(control: &Control, newest: Level) -> Option<RaiseLevel>
 }
 
 /// Persists the feature level whenever it rises, until shutdown, so that a binary that does not support it fails at
-/// startup.
+/// startup. While older data waits for that, it logs the members that block it.
 pub async fn persist_level(control: &ControlView, membership: &Membership) {
     let formation = membership.formed().await;
     let mut persisted = level_from_wire(formation.level);
     let mut applied = control.watch_topology();
+    let mut reported = Vec::new();
     loop {
         let level = control.level();
+        if level.max(persisted) < OLDEST {
+            let nodes = blocking_nodes(&control.state(), OLDEST);
+            if !nodes.is_empty() && nodes != reported {
+                tracing::warn!(
+                    ?nodes,
+                    "the cluster serves no clients until these members run this version, or are removed"
+                );
+                reported = nodes;
+            }
+        }
         if level > persisted {
             if let Err(error) = membership.save_level(formation, level).await {
                 tracing::error!(error, "failed to persist the cluster's feature level on this volume");

@@ -17,7 +17,7 @@ use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{Group, GroupId, GroupStatus, Host, NodeId, Pace, ProposeError, Proposed};
 use zwerm_state_machine::is_hosted_by;
-use zwerm_state_machine::level::{Level, OLDEST};
+use zwerm_state_machine::level::Level;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{ControlCommand, ControlReply, Ignored, Refusal, ShardBatch};
@@ -310,8 +310,7 @@ impl Groups {
                 let reply = Reply::Ignored(Ignored { reason: Refusal::Level.into() });
                 return Ok(Err(ControlReply { reply: Some(reply) }.encode_to_vec().into()));
             }
-            // Whatever its kind, the command may have fields that a version below the oldest level would drop.
-            let command = ControlCommand { at_ms: self.ctx.now_ms(), level: needs.max(OLDEST), ..command };
+            let command = ControlCommand { at_ms: self.ctx.now_ms(), level: needs, ..command };
             let kind = match command.command {
                 Some(Command::Suspend(_) | Command::Resume(_) | Command::NodeDown(_)) => Stamped::Urgent,
                 _ if command.is_route_change() => Stamped::RouteChange,

@@ -67,6 +67,17 @@ pub(crate) fn is_outdated(node: &NodeInfo) -> bool {
     node.newest_level < OLDEST
 }
 
+/// Explains why this node waits for these running members, and what to do.
+#[must_use]
+pub fn describe_outdated(names: &[String]) -> String {
+    format!(
+        "this node waits for running members that do not support feature level {OLDEST}, because of their version or their \
+         cluster.max_level: {}; either return it to its previous version and let the cluster reach that level first, or \
+         upgrade all nodes, which interrupts the service",
+        names.join(", ")
+    )
+}
+
 /// The feature level guard. It shuts the node down at the first unsupported command, because its state would diverge
 /// from then on. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -70,7 +70,7 @@ pub use leadership::{
 pub use lease::{Lease, LeaseConfig};
 pub use lease_grantor::LeaseGrantor;
 pub use lease_stream::serve_lease_stream;
-pub use levels::{FeatureGate, LevelError, blocking_nodes, check};
+pub use levels::{FeatureGate, LevelError, blocking_nodes, check, describe_outdated};
 pub use members::reconcile_members;
 pub use membership::{Membership, encode_record, load};
 pub use moving::move_shard;

@@ -285,6 +285,7 @@ mod tests {
             "connector": "db", "index": index, "client_id": client_id("db", index), "state": state, "since_ms": 1,
             "node": { "id": NodeId(1), "name": "node-1" }, "lag_messages": 1, "queue_usage": 0.0, "delivered": 0,
             "filtered": 0, "received": 0, "skipped": {}, "events": {}, "recent_errors": [], "recent_skipped": [],
+            "unconfirmed": 0, "retained_conflicts": [],
         });
         serde_json::from_value(worker).unwrap()
     }

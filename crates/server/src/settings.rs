@@ -73,7 +73,7 @@ pub(crate) fn cluster(config: &Config, id: u64, start: u64) -> zwerm_cluster::Co
 pub(crate) fn max_level_warning(config: &Config) -> Option<String> {
     let level = config.cluster.max_level.filter(|level| *level < OLDEST)?;
     Some(format!(
-        "cluster.max_level = {level} counts as {OLDEST}, the oldest feature level of this version; remove it"
+        "cluster.max_level = {level} counts as {OLDEST}, to which this version raises the cluster permanently; remove it"
     ))
 }
 

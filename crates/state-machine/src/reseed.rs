@@ -137,6 +137,7 @@ mod tests {
         let mut control = Control::reseed("c2", 3, node, 50).unwrap();
         control.mark_removed([1, 9, 2]);
         assert_eq!((control.cluster_id(), control.shards()), (Some("c2"), 3));
+        assert_eq!(control.level(), NEWEST);
         assert!(control.removed().eq([1, 2]) && control.nodes().map(|node| node.id).eq([9]));
         assert!(control.placement().iter().all(|placement| placement.voters == [9]));
         let written = Control::decode_snapshot(&control.encode_snapshot()).unwrap();
@@ -159,11 +160,12 @@ mod tests {
         assert!(control.adopt_routes(1, &shard, 50) && control.adopt_routes(0, &Shard::new(), 50));
         assert!(!control.adopt_routes(2, &shard, 50), "there is no such shard");
         let routed = control.routes().routes_of(Destination::Shard(1));
-        assert_eq!(routed.map(|(filter, _)| filter.as_str()).collect::<Vec<_>>(), ["$share/g/t", "t/#"]);
+        assert_eq!(routed.map(|(filter, _)| filter.as_str()).collect::<Vec<_>>(), ["$share/g/t"]);
+        assert_eq!(control.routes().compact_routes_of(Destination::Shard(1)).len(), 1);
         let published = control.published(1);
         assert_eq!((published.version, published.started), (shard.routes_version(), shard.routes_version()));
         assert_eq!(control.published(0), RouteProgress::default());
-        let set = vec![ShardRoute { filter: "t/#".to_owned(), ..ShardRoute::default() }];
+        let set = vec![ShardRoute { filter: "$share/g/t".to_owned(), ..ShardRoute::default() }];
         let base = published.commands;
         let version = published.version + 1;
         assert!(control.apply_at(

@@ -168,6 +168,8 @@ mod tests {
         );
         status.groups[0].leader = None;
         assert_eq!(status.not_ready(), [waiting]);
+        status.nodes.clear();
+        assert!(status.not_ready()[0].contains("cluster.max_level: n1, n3; either return it"));
     }
 
     #[test]

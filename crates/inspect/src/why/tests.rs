@@ -511,6 +511,7 @@ fn a_connector_is_explained_by_its_state_and_definition() {
         let row = serde_json::json!({
             "name": "db", "type": "postgres", "state": state, "definition": definition, "changed_ms": 1,
             "lag_messages": 0, "workers": [], "missing_files": [], "missing": [],
+            "dead_letters": 0, "not_queued": 0,
         });
         healthy().facts(|facts| {
             facts.subscriber.id = "$connector/db".into();
@@ -536,6 +537,7 @@ fn a_gap_in_a_stream_is_the_answer_for_an_hour() {
         let stream = serde_json::json!({
             "name": "log", "type": "stream", "state": "running", "definition": { "from": ["plant/#"] },
             "changed_ms": 1, "lag_messages": 0, "workers": [], "missing_files": [], "missing": [],
+            "dead_letters": 0, "not_queued": 0,
         });
         healthy()
             .filters(&["$SYS/stream/log/earliest/plant/#"])

@@ -200,8 +200,12 @@ impl Sampler {
         let lagging = status.nodes.iter().filter(|node| node.up && lagging.contains(&node.id));
         // Time in which this process did not run says nothing about the quorum.
         let leased_at = status.pauses.iter().map(|pause| pause.ended).fold(state.leased_at, Instant::max);
+        // A cluster with older data has no leases even with a quorum.
+        let expects_lease = !is_excluded && status.pending_upgrade().is_none();
         Observed {
-            is_cut_off: status.lease_remaining.is_none() && !is_excluded && leased_at.elapsed() > LEASE_GRACE,
+            is_cut_off: status.lease_remaining.is_none()
+                && expects_lease
+                && leased_at.elapsed() > LEASE_GRACE,
             broken_links: status.broken_links().map(|node| node.name.clone()).collect(),
             pauses: pauses.collect(),
             // An excluded node may be the only one that knows no leader.

@@ -89,6 +89,11 @@ fn line(page: &mut String, text: &str) {
 }
 
 fn headline(report: &Report) -> String {
+    // No shard is open yet, so every count would be 0.
+    if (1..report.levels.oldest).contains(&report.levels.cluster) {
+        let id = report.cluster_id.as_deref().unwrap_or_default();
+        return format!("cluster {id}: its data is opened once the feature level has risen\n");
+    }
     let up = report.nodes.iter().filter(|node| state(node) == "up").count();
     let routes = report.answers().map(|status| status.known.sessions.routes).max().unwrap_or(0);
     let connected: u64 = report.answers().map(|status| status.known.sessions.connected).sum();
