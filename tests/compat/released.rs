@@ -127,6 +127,8 @@ struct Fixture {
     cluster: Cluster,
     dir: TempDir,
     is_restored: bool,
+    /// Whether its backup has the IDs of connectors' messages, which one that 0.3.0 wrote lacks.
+    has_message_ids: bool,
 }
 
 impl Fixture {
@@ -146,7 +148,7 @@ impl Fixture {
             }
         }
         cluster.node(1).enable_all_transports(&Certificates::generate(dir.path())?)?;
-        Ok(Self { release, cluster, dir, is_restored: false })
+        Ok(Self { release, cluster, dir, is_restored: false, has_message_ids: release >= V0_4 })
     }
 
     /// Configures three nodes on the data directories of the release.
@@ -215,7 +217,7 @@ impl Fixture {
             }
         }
         if *release >= V0_3 {
-            arguments.extend((*release >= V0_4).then_some("--backup-has-ids"));
+            arguments.extend(self.has_message_ids.then_some("--backup-has-ids"));
             script(cluster, "kept_0_3.py", &arguments).await?;
         }
         Ok(())
@@ -328,6 +330,7 @@ async fn recover(release: Release) -> Result<()> {
     let report: Value = serde_json::from_slice(&report)?;
     let is_undamaged = (0..3).all(|node| report["directories"][node]["damage"] == json!([]));
     ensure!(report["known_loss"] == false && is_undamaged, "{report:#}");
+    fixture.has_message_ids = true;
     fixture.restore("recovered", &[]).await?;
     fixture.check().await
 }

@@ -67,13 +67,10 @@ impl Target {
 
     /// Calls every RPC of the peer protocol.
     async fn call_every_rpc(&self, dial: impl Dial) -> Vec<(&'static str, Result<(), CallError>)> {
-        let dial: Arc<dyn Dial> = Arc::new(dial);
-        let peers = Peers::new(9, 1, Arc::new(self.cluster.clone().into()), Arc::clone(&dial));
+        let peers = Peers::new(9, 1, Arc::new(self.cluster.clone().into()), Arc::new(dial));
         peers.learn(self.node, 1, &self.address);
-        // At the newest feature level, two of the calls use streams instead.
-        let streaming = Peers::new(9, 1, Arc::new(self.cluster.clone().into()), dial);
-        streaming.learn(self.node, 1, &self.address);
-        streaming.set_level(zwerm_state_machine::level::NEWEST);
+        // Only a large command has a call of its own.
+        let large = ProposeRequest { command: vec![0; 1 << 20].into(), ..ProposeRequest::default() };
         let node = self.node;
         fn stream<T>() -> ReceiverStream<T> {
             ReceiverStream::new(mpsc::channel(1).1)
@@ -84,16 +81,12 @@ impl Target {
             ("Join", peers.join(node, JoinRequest::default()).await.map(drop)),
             ("Raft", peers.raft(node, Default::default()).await.map(drop)),
             ("Lease", peers.lease(node, stream()).await.map(drop)),
-            ("Propose", peers.propose(node, ProposeRequest::default(), DEADLINE).await.map(drop)),
+            ("Propose", peers.propose(node, large, DEADLINE).await.map(drop)),
             ("Batches", peers.propose_batch(node, ProposeRequest::default(), 0, DEADLINE).await.map(drop)),
-            ("Proposals", streaming.propose(node, ProposeRequest::default(), DEADLINE).await.map(drop)),
+            ("Proposals", peers.propose(node, ProposeRequest::default(), DEADLINE).await.map(drop)),
             ("Forward", peers.forward(node, stream()).await.map(drop)),
             ("Flush", peers.flush(node).await),
-            ("ReadIndex", peers.read_index(node, ReadIndexRequest::default(), DEADLINE).await.map(drop)),
-            (
-                "ReadIndices",
-                streaming.read_index(node, ReadIndexRequest::default(), DEADLINE).await.map(drop),
-            ),
+            ("ReadIndices", peers.read_index(node, ReadIndexRequest::default(), DEADLINE).await.map(drop)),
             ("Retained", peers.retained(node, RetainedRequest::default()).await.map(drop)),
             ("Lookups", peers.look_up(node, &Default::default(), DEADLINE).await.map(drop)),
             ("Deliver", peers.deliver(node, stream()).await.map(drop)),

@@ -16,7 +16,7 @@ use zwerm_state_machine::records::{Claim, Enqueue, Message, Retain, shard_comman
 use zwerm_store::{MemoryEngine, Stores};
 
 use crate::recorder::{App, Recorded as _, parts};
-use zwerm_fixture::{Node, World, address, config, soon, until};
+use zwerm_fixture::{Node, World, address, config, soon};
 
 const NODES: u64 = 9;
 const SYNC: Duration = Duration::from_millis(10);
