@@ -170,7 +170,7 @@ impl Case {
     }
 
     fn caused(self, kind: ClientEventKind, minutes: u64, cause: EventCause) -> Self {
-        let event = ClientEvent { cause: cause, ..event(kind, minutes, None) };
+        let event = ClientEvent { cause, ..event(kind, minutes, None) };
         self.facts(|facts| facts.subscriber.events.push(event))
     }
 
@@ -622,7 +622,7 @@ fn faults_of_the_cluster_are_linked_to_the_client() {
 #[test]
 fn the_history_and_the_user_of_a_publisher_are_checked() {
     let ended = |minutes, cause| {
-        let end = ClientEvent { cause: cause, ..event(Disconnected, minutes, Some(0)) };
+        let end = ClientEvent { cause, ..event(Disconnected, minutes, Some(0)) };
         healthy().publisher("sensor", |party| party.events.push(end))
     };
     ended(9, EventCause::Other).gives(Warning, Cause::PublisherDisconnected, "(the reason)");

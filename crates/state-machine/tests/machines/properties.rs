@@ -1,7 +1,5 @@
 //! The share of properties in the size of a queue.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::*;
 
