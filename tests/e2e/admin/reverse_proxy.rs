@@ -43,7 +43,7 @@ impl Upstream {
         let method = if body.is_empty() { "GET" } else { "POST" };
         let length = body.len();
         let request = format!(
-            "{method} {target} HTTP/1.1\r\nHost: zwerm\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+            "{method} {target} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
         );
         self.0.write_all(request.as_bytes()).await?;
         let mut head = String::new();

@@ -282,6 +282,8 @@ async function incompleteReplay(tab) {
     remaining: 0,
     skipped: 0,
     in_doubt: 0,
+    expired: 0,
+    warnings: [],
     truncated: false,
   };
   const responses = [
