@@ -402,7 +402,7 @@ tests! {
     the_data_of_0_2_0_is_recovered_intact: recover(V0_2),
     the_data_of_0_6_0_is_recovered_intact: recover(V0_6),
 
-    // In CI, the rows above do the same with other releases.
+    // Each row below starts a cluster twice to repeat a check above with another release, so only the full run has it.
     #[ignore = "slow: ./tests/run --full"]
     the_data_of_0_1_0_opens_with_max_level_6: open_directories(V0_1, &["cluster.max_level=6"]),
     #[ignore = "slow: ./tests/run --full"]

@@ -195,6 +195,7 @@ async fn upgrade_and_roll_back(nodes: u16) -> Result<()> {
 }
 
 #[tokio::test]
+// It needs the binary of the previous release, which only the full run builds.
 #[ignore = "slow: ./tests/run --full"]
 async fn three_nodes_are_upgraded_and_rolled_back_under_load_without_loss() -> Result<()> {
     upgrade_and_roll_back(3).await
@@ -202,12 +203,14 @@ async fn three_nodes_are_upgraded_and_rolled_back_under_load_without_loss() -> R
 
 /// With more than three nodes, each lacks the replicas of some shards, and must call nodes of the other version for them.
 #[tokio::test]
+// It needs the binary of the previous release, which only the full run builds.
 #[ignore = "slow: ./tests/run --full"]
 async fn four_nodes_are_upgraded_and_rolled_back_under_load_without_loss() -> Result<()> {
     upgrade_and_roll_back(4).await
 }
 
 #[tokio::test]
+// It needs the binary of the previous release, which only the full run builds.
 #[ignore = "slow: ./tests/run --full"]
 async fn a_cluster_held_at_level_6_is_upgraded_under_load_without_loss() -> Result<()> {
     let current = Binary::current()?;
@@ -238,6 +241,7 @@ async fn a_cluster_held_at_level_6_is_upgraded_under_load_without_loss() -> Resu
 }
 
 #[tokio::test]
+// It needs the binary of the previous release, which only the full run builds.
 #[ignore = "slow: ./tests/run --full"]
 async fn a_majority_rolls_back_while_a_missing_node_keeps_the_level_from_rising() -> Result<()> {
     let mut loaded = LoadedCluster::start(3, &["cluster.max_level=6"]).await?;
